@@ -7,7 +7,8 @@ here: which account belongs to whom (`ledger_reads`; for submissions the core it
 
 import tomllib
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
@@ -109,6 +110,19 @@ class Gate:
         self._certified = certified
         self._metrics_open = metrics_open_on_loopback
         self._key_hashes: OrderedDict[bytes, bytes] = OrderedDict()
+        self._grant: Callable[[Principal], Principal] = lambda principal: principal
+
+    def granting(self, grant: Callable[[Principal], Principal]) -> "Gate":
+        """Return a gate that applies `grant` to each authenticated principal before it checks scopes."""
+        gate = copy(self)
+        gate._grant = grant
+        return gate
+
+    def is_subject_of(self, principal: Principal, token: str) -> bool:
+        """Return whether the principal has the same identity provider and subject as `token`, which
+        must come from the server's own configuration."""
+        claimed = None if self._tokens is None else self._tokens.claimed_identity(token)
+        return claimed == (principal.issuer, principal.name)
 
     async def admitted(self, request: web.Request, route: Route) -> Principal | None:
         """As `admit`, but an issuer is asked for its keys first if the token names one that is not known here."""
@@ -128,7 +142,7 @@ class Gate:
             return None
         if route.name == "metrics" and self._metrics_open and request.remote in _LOOPBACK:
             return LOCAL_METRICS
-        principal = self._principal(request)
+        principal = self._grant(self._principal(request))
         if not route.permits(principal.scopes):
             wanted = " or ".join(sorted(scope.value for scope in route.scopes))
             raise Refused(RejectReason.FORBIDDEN, f"This needs the scope {wanted}.")

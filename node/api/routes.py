@@ -16,8 +16,8 @@ _SUBMITTERS = frozenset({Scope.SUBMIT})
 _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _ALL_READERS = frozenset({Scope.READ_ALL})
 METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})
-_ANYBODY_KNOWN = frozenset(Scope) - {Scope.READ_ACCOUNTS, Scope.READ_METRICS}
-"""Customers' apps, with `read:accounts`, have access to the books and to their own payments (`for_payer`), and Prometheus to metrics only."""
+_ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
+"""Scopes that may read what the whole network shares, such as genesis and checkpoints."""
 _OPERATORS = frozenset({Scope.OPERATE})
 _LOOKUP = (
     RejectReason.BAD_REQUEST,

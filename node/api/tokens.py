@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from hashlib import sha256
 from types import MappingProxyType
-from typing import Protocol, TypeGuard
+from typing import Final, Protocol, TypeGuard
 
 from joserfc.errors import JoseError
 from joserfc.jws import JWSRegistry
@@ -48,12 +48,20 @@ class Scope(StrEnum):
     READ_OWN = "read:own"
     READ_ALL = "read:all"
     READ_ACCOUNTS = "read:accounts"
-    """Read the accounts that the token names, in the books only; no node serves anything to it. It is a scope of its
-    own, because a node of an earlier release ignores the list of accounts and would show the whole bank."""
+    """Read only the accounts that the token names. It is a separate scope because a node of an
+    earlier release ignores the list of accounts, and would show the whole bank for `read:own`."""
     READ_METRICS = "read:metrics"
     """Read `/metrics` and nothing else: for Prometheus, whose machine need not know who pays whom."""
     OPERATE = "operate"
     """Operate this node: hand leadership over, make a backup."""
+    GATEWAY = "gateway"
+    """Send messages to the bank's ISO 20022 gateway, which pays with the bank's own key."""
+    COMPLIANCE = "compliance"
+    """Record fraud dispositions on the alerts that the token's read scope shows."""
+
+
+BANK_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.GATEWAY, Scope.COMPLIANCE})
+"""The scopes of a member bank's own token. An application needs fewer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +246,21 @@ class Tokens:
             )
         return known
 
+    def claimed_identity(self, token: str) -> tuple[str, str] | None:
+        """Return the `(issuer, name)` that the principal of `token` would have, without verifying it.
+
+        Use this only for a token from the server's own configuration, which may have expired.
+        Returns None if the text is not a JWT with a subject.
+        """
+        if not _TOKEN.fullmatch(token) or not _is_canonical(payload := token.split(".")[1]):
+            return None
+        try:
+            subject = _claims_of(_bytes_of(payload)).get("sub")
+            address, issuer = self._issuer_of(token)
+        except Refused:
+            return None
+        return (address, _name_of(subject, issuer)) if isinstance(subject, str) else None
+
     def _verified(self, token: str, now_s: float) -> Principal:
         address, issuer = self._issuer_of(token)
         try:
@@ -277,6 +300,11 @@ class Tokens:
         return (str(address), known) if known is not None else ("", None)
 
 
+def _name_of(subject: str, issuer: KnownIssuer | None) -> str:
+    """Return a token's principal name. Subjects are unique only within one identity provider."""
+    return f"token:{subject}" if issuer is None else f"token:{issuer.name}/{subject}"
+
+
 def _within(principal: Principal, issuer: KnownIssuer, address: str) -> Principal:
     """Return the principal with no more than its issuer may give. A token for single accounts whose issuer may not give these reads nothing:
     without them it would open the whole bank."""
@@ -290,7 +318,7 @@ def _within(principal: Principal, issuer: KnownIssuer, address: str) -> Principa
         scopes -= {Scope.READ_OWN, Scope.READ_ALL}
     return replace(
         principal,
-        name=f"token:{issuer.name}/{principal.name.partition(':')[2]}",
+        name=_name_of(principal.name.partition(":")[2], issuer),
         scopes=scopes,
         participant=principal.participant if bank is None else bank,
         issuer=address,
@@ -323,7 +351,7 @@ def _principal_of(
         raise _refused(f"The token {error}.") from None
     bank = None if participant is None else ParticipantId(participant)
     bound_to = _certificate_hash(claims.get("cnf"))
-    return Principal(f"token:{subject}", scopes, bank, accounts, expires_s, bound_to)
+    return Principal(_name_of(subject, None), scopes, bank, accounts, expires_s, bound_to)
 
 
 def _scopes_in(claims: Mapping[str, object], names: tuple[str, ...]) -> frozenset[Scope]:

@@ -6,7 +6,9 @@ payments at an address of their own, and are known by what they seal (`passing.t
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
@@ -14,9 +16,10 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.network.proofs.payment import uetr_of
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.api import schemas as common
+from tallystick.node.api.access import Gate
 from tallystick.node.api.frame import PRINCIPAL, Front, Handler, make_frame
 from tallystick.node.api.metrics import metrics_answer
 from tallystick.node.api.openapi import About, openapi_document
@@ -24,7 +27,7 @@ from tallystick.node.api.operating import OPENAPI, encode_document
 from tallystick.node.api.problems import Voice
 from tallystick.node.api.release import release
 from tallystick.node.api.route import Route
-from tallystick.node.api.tokens import Scope
+from tallystick.node.api.tokens import Principal, Scope
 from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.answering import Answers
@@ -34,6 +37,8 @@ from tallystick.node.iso.passing.calling import PATH
 from tallystick.node.iso.taking import Intake
 from tallystick.node.iso.watching import Watch
 from tallystick.node.iso.working import Working
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.secret_file import read_secret_text
 
 XML: Final = "application/xml"
 LOOK_S: Final = 0.25
@@ -52,7 +57,7 @@ ROUTES: Final = (
         "iso_take",
         "POST",
         "/v1/iso20022",
-        frozenset({Scope.SUBMIT}),
+        frozenset({Scope.GATEWAY}),
         "Take ISO 20022 messages. The answer is what is known within a few seconds; the same body again gets the same answer, or the final one.",
         None,
         kinds=(XML,),
@@ -62,7 +67,7 @@ ROUTES: Final = (
         "iso_answers",
         "GET",
         "/v1/iso20022/{uetr}",
-        frozenset({Scope.SUBMIT, Scope.READ_OWN}),
+        frozenset({Scope.GATEWAY, Scope.READ_OWN}),
         "The newest answers to the payments with this UETR.",
         None,
         kinds=(XML,),
@@ -111,6 +116,8 @@ class ApiParts:
     watch: Watch
     registry: CollectorRegistry
     answer_s: float
+    token_file: Path | None = None
+    """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
 
 
 HUB: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
@@ -127,10 +134,29 @@ def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Applicat
         "metrics": _metrics,
         "openapi": _openapi,
     }
-    app = make_frame(front, ROUTES, handlers)
+    gate = front.gate.granting(partial(_with_implied_scope, front.gate, parts.token_file))
+    app = make_frame(replace(front, gate=gate), ROUTES, handlers)
     app[HUB] = parts
     app[OPENAPI] = encode_document(openapi_document(ROUTES, release(), ABOUT))
     return app
+
+
+def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principal) -> Principal:
+    """Add `gateway` to a `submit` token whose subject is that of the gateway's own token.
+
+    Tokens issued before that scope existed keep working for the bank itself. The file is read on
+    each such request, so a renewed token takes effect at once.
+    """
+    scopes = principal.scopes
+    if token_file is None or Scope.GATEWAY in scopes or Scope.SUBMIT not in scopes:
+        return principal
+    try:
+        own_token = read_secret_text(token_file)
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+    if not gate.is_subject_of(principal, own_token.strip()):
+        return principal
+    return replace(principal, scopes=scopes | {Scope.GATEWAY})
 
 
 async def _take(request: web.Request) -> web.Response:
@@ -188,6 +214,11 @@ def _own(request: web.Request) -> ApiParts:
     parts, principal = request.app[HUB], request[PRINCIPAL]
     if principal.participant != parts.bank:
         raise Refused(RejectReason.FORBIDDEN, "This is the hub of another bank.")
+    if principal.accounts:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "A token that is bound to accounts cannot use the gateway, which acts for the whole bank.",
+        )
     return parts
 
 
@@ -203,7 +234,9 @@ async def _readyz(request: web.Request) -> web.Response:
 
 
 async def _metrics(request: web.Request) -> web.Response:
-    parts = request.app[HUB]
+    parts, principal = request.app[HUB], request[PRINCIPAL]
+    if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
+        _own(request)
     await parts.watch.look()
     return metrics_answer(request, parts.registry)
 

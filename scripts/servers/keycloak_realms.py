@@ -28,7 +28,7 @@ from tallystick.wallet.network_file import NetworkFile
 REALM: Final = Path(__file__).with_name("keycloak-realm.json")
 FOLDER: Final = "sign-on"
 PERSON: Final = "alex"
-_ROLES: Final = ("submit", "read:own")
+_ROLES: Final = ("submit", "read:own", "gateway", "compliance")
 
 
 @dataclass(frozen=True, slots=True)

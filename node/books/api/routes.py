@@ -22,7 +22,7 @@ from tallystick.node.books.api.table_files import WORKBOOK
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
 _BANKS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 """Receipts show the payer's totals, so a token that is bound to accounts gets none."""
-_ANYBODY_KNOWN: Final = frozenset(Scope) - {Scope.READ_METRICS}
+_ANYBODY_KNOWN: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}
 
 SEARCH: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
 ACCOUNT: Final = (*SEARCH, RejectReason.FOREIGN_ACCOUNT, RejectReason.NOT_FOUND)

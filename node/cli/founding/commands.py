@@ -203,7 +203,7 @@ def token(
     scope: Annotated[
         list[str],
         typer.Option(
-            help="submit, read:own, read:all, read:accounts, read:metrics, operate; may be repeated."
+            help="submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; may be repeated."
         ),
     ],
     participant: Annotated[
@@ -216,7 +216,7 @@ def token(
     account: Annotated[
         list[str] | None,
         typer.Option(
-            help="With read:accounts: an account, 40 hex digits, that it may see in the books; may be repeated."
+            help="With read:accounts: an account, 40 hex digits, that it may read; may be repeated."
         ),
     ] = None,
     as_json: Json = False,

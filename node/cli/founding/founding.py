@@ -33,7 +33,7 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
-from tallystick.node.api.tokens import Scope
+from tallystick.node.api.tokens import BANK_SCOPES, Scope
 from tallystick.node.books.founding import NAME as BOOKS
 from tallystick.node.books.founding import BooksPlan, found_books
 from tallystick.node.cli.founding.member_keys import MemberKeys, make_member_keys
@@ -343,22 +343,21 @@ def _peer_tomls(plan: Plan, founded: Founded, without: NodeId | None) -> Iterato
 
 
 def _make_tokens(plan: Plan, founded: Founded, now_ms: int) -> None:
-    """Write one token for each participant (submits, and reads its own), for the regulator and the books (read all),
-    for Prometheus, and for operating nodes."""
+    """Write one token for each participant (`BANK_SCOPES`), and one each for the regulator, the
+    books service, Prometheus and the operator."""
     folder = plan.folder / "tokens"
     folder.mkdir(mode=0o700)
     key = make_issuer(folder)
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
-    own = (Scope.SUBMIT, Scope.READ_OWN)
     for entry in founded.genesis.participants:
-        token = issue(key, founded.chain, entry.name, own, entry.id, expires_s)
+        token = issue(key, founded.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
         write_private(folder / f"{entry.name}.jwt", token.encode())
     token = issue(key, founded.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
     write_private(folder / f"{OPERATOR}.jwt", token.encode())
-    for name, scope in (
-        (REGULATOR, Scope.READ_ALL),
-        (BOOKS, Scope.READ_ALL),
-        (PROMETHEUS, Scope.READ_METRICS),
+    for name, scopes in (
+        (REGULATOR, (Scope.READ_ALL, Scope.COMPLIANCE)),
+        (BOOKS, (Scope.READ_ALL,)),
+        (PROMETHEUS, (Scope.READ_METRICS,)),
     ):
-        token = issue(key, founded.chain, name, (scope,), None, expires_s)
+        token = issue(key, founded.chain, name, scopes, None, expires_s)
         write_private(folder / f"{name}.jwt", token.encode())

@@ -57,6 +57,11 @@ def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
         raise ValueError(
             "nodes would show more than these accounts to such a token: leave out read:own and read:all"
         )
+    if scopes & {Scope.GATEWAY, Scope.COMPLIANCE}:
+        raise ValueError(
+            "gateway and compliance act for the whole bank and cannot be bound to accounts: "
+            "issue a separate token for them"
+        )
     try:
         return sorted(each.hex() for each in accounts_of(named, scopes))
     except ValueError:

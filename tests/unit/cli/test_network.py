@@ -106,9 +106,9 @@ def verifier(folder: Path) -> Tokens:
 def test_tokens_say_who_may_do_what(made: Path) -> None:
     tokens = verifier(made)
     bank = tokens.principal((made / "tokens" / "bank-b.jwt").read_text())
-    assert (bank.scopes, bank.participant) == (frozenset({Scope.SUBMIT, Scope.READ_OWN}), 3)
+    assert (bank.scopes, bank.participant) == ({"submit", "read:own", "gateway", "compliance"}, 3)
     regulator = tokens.principal((made / "tokens" / "regulator.jwt").read_text())
-    assert (regulator.scopes, regulator.participant) == (frozenset({Scope.READ_ALL}), None)
+    assert (regulator.scopes, regulator.participant) == ({"read:all", "compliance"}, None)
 
 
 def test_a_further_token_is_signed_on_demand(made: Path) -> None:
@@ -142,6 +142,10 @@ def test_a_token_for_a_customers_app_is_bound_to_his_accounts(made: Path) -> Non
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
+        (
+            ["--subject", "x", "--scope", "read:accounts", "--scope", "gateway"],
+            "cannot be bound to accounts",
+        ),
         (["--subject", "x", "--scope", "read:accounts"], "takes --account with 40 hex digits"),
         (
             ["--subject", "x", "--scope", "read:own", "--account", "ab" * 20],
@@ -153,7 +157,7 @@ def test_a_token_for_a_customers_app_is_bound_to_his_accounts(made: Path) -> Non
         ),
         (
             ["--subject", "x", "--scope", "fly"],
-            "--scope takes submit, read:own, read:all, read:accounts, read:metrics, operate; got fly",
+            "--scope takes submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; got fly",
         ),
         (["--subject", "", "--scope", "submit"], "--subject has 1 to 128 characters"),
         (
