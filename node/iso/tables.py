@@ -57,3 +57,14 @@ file stands where others look."""
 Index("iso_answers_of", ANSWERS.c.message)
 _STAGED: Final = ANSWERS.c.staged == 1
 Index("iso_answers_staged", ANSWERS.c.id, sqlite_where=_STAGED, postgresql_where=_STAGED)
+
+GATEWAY: Final = Table(
+    "iso_gateway",
+    STORE,
+    Column("number", Integer, primary_key=True, autoincrement=False),
+    Column("bank", NUMBER, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("holder", LargeBinary, nullable=False),
+    Column("renewed_ms", NUMBER, nullable=False),
+)
+"""One row: the gateway that this store belongs to, and its lease (see `ownership`)."""
