@@ -2,6 +2,10 @@
 
 Files are staged (`passing.folder`), then the position is kept, then they are moved to where others look. What is staged up to the position was meant
 to appear; whatever lies behind it is made again, the same.
+
+A second copy of the position is stored outside the folder after each batch is published, so that a
+consumer can empty or remove the folder. If that also deletes a half-published batch, the whole
+batch is written again with the same names and content.
 """
 
 import asyncio
@@ -26,6 +30,7 @@ class FolderOutbox:
 
     def __init__(self, path: Path, opened: Callable[[Path], Folder] = Folder) -> None:
         self._path = path
+        self._published = path.parent / f".{path.name}-position"
         self._opened = opened
         self._folder: Folder | None = None
         self._place: Place | None = None
@@ -57,19 +62,32 @@ class FolderOutbox:
         self._place = until
         if files:
             folder.publish([file.name for file in files])
+        write_output(self._published, f"{until}\n".encode())
 
     def _begin(self) -> Folder:
         """Read the position, move what was staged up to there, and delete the rest."""
+        self._place = self._resume_position()
         folder = self._opened(self._path)
-        position = self._path / POSITION
-        self._place = _place_in(position) if position.exists() else None
         if self._place is not None:
             staged = (file.name for file in (self._path / STAGED).glob("054-*.xml"))
             meant = [name for name in staged if _place_of(name) <= self._place]
             if meant:
                 folder.publish(sorted(meant, key=_place_of))
+            write_output(self._published, f"{self._place}\n".encode())
         folder.discard_all_but(())  # they name people, who may be erased before they are made again
         return folder
+
+    def _resume_position(self) -> Place | None:
+        """Return the position up to which every notification is published or still staged."""
+        inner = self._path / POSITION
+        staged = _place_in(inner) if inner.exists() else None
+        if not self._published.exists() or (staged is not None and (self._path / STAGED).is_dir()):
+            return staged
+        published = _place_in(self._published)
+        if staged is None or staged <= published:
+            return staged or published
+        write_output(inner, f"{published}\n".encode())  # the staged batch was deleted
+        return published
 
 
 def _place_of(name: str) -> Place:

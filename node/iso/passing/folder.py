@@ -27,11 +27,18 @@ class Folder:
         """The folder is made if it is not there."""
         self._path = path
         self._staged = path / STAGED
-        self._staged.mkdir(parents=True, exist_ok=True)
+        self._create()
         self._syncing = ThreadPoolExecutor(SYNCS, "files")
+
+    def _create(self) -> None:
+        """Create the directories if they are missing: a consumer may remove empty ones."""
+        if not self._staged.is_dir():
+            self._staged.mkdir(parents=True, exist_ok=True)
+            sync_folder(self._path)
 
     def stage(self, files: Mapping[str, bytes]) -> None:
         """Write files where nobody looks; they are on the disk when this returns. The same names again replace them."""
+        self._create()
         all_ = list(files.items())
         for at in range(0, len(all_), OPEN_MAX):
             self._write(all_[at : at + OPEN_MAX])
@@ -78,6 +85,7 @@ class Folder:
 
     def discard_all_but(self, names: Collection[str]) -> None:
         """Delete what an earlier process had staged and never noted."""
+        self._create()
         self.discard([each.name for each in self._staged.iterdir() if each.name not in names])
 
     def publish(self, names: Sequence[str]) -> None:
@@ -87,6 +95,7 @@ class Folder:
                 (self._staged / name).rename(self._path / name)
             except FileNotFoundError:
                 continue
+        self._create()
         sync_folder(self._path)
         sync_folder(self._staged)
 

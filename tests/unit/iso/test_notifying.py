@@ -1,8 +1,10 @@
 """A payment hub hears of each entry exactly once, also when the process dies between any two steps, and whoever reads the folder empties it."""
 
 import asyncio
+import shutil
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -111,6 +113,36 @@ def test_a_death_at_any_step_loses_nothing_and_repeats_nothing(tmp_path: Path) -
         assert reader.taken == dict.fromkeys(expected, 1), (first, second)
         assert list((folder / STAGED).iterdir()) == []
     assert deaths > 14
+
+
+@pytest.mark.parametrize("removed", [".", STAGED])
+def test_removing_the_folder_during_a_stop_loses_no_notification(
+    tmp_path: Path, removed: str
+) -> None:
+    expected = {file.name for files, _ in batches() for file in files}
+    for death in range(14):
+        folder = tmp_path / str(death) / "booked"
+        reader = Reader(folder)
+        asyncio.run(FolderOutbox(folder).put((), Place(8, 0)))
+        with suppress(Died):
+            dying = partial(DyingFolder, death=death, reader=reader)
+            asyncio.run(put_all(FolderOutbox(folder, dying)))
+        reader.look()
+        shutil.rmtree(folder / removed)
+        assert asyncio.run(FolderOutbox(folder).position()) is not None
+        asyncio.run(put_all(FolderOutbox(folder)))
+        reader.look()
+        assert set(reader.taken) == expected, death
+    assert reader.taken == dict.fromkeys(expected, 1), "no duplicates after a clean stop"
+
+
+def test_a_position_from_an_earlier_release_is_copied_at_the_start(tmp_path: Path) -> None:
+    folder = tmp_path / "booked"
+    (folder / STAGED).mkdir(parents=True)
+    (folder / POSITION).write_text("10-7\n")
+    assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
+    shutil.rmtree(folder)
+    assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
 
 
 def test_what_was_staged_and_never_noted_is_deleted_at_the_start(tmp_path: Path) -> None:
