@@ -15,6 +15,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.app_token import AppToken
 from tallystick.wallet.blocking_deciding import BlockingDeciding
+from tallystick.wallet.bulk import BulkWait
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.badge import Badge
@@ -216,6 +217,7 @@ class BlockingWallet(BlockingDeciding):
         timeout_s: float | None = None,
         progress: Callable[[int], None] | None = None,
         ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
+        wait: BulkWait = "final",
     ) -> list[FinalOutcome | WalletError]:
         return self._run(
             self.wallet.submit_many(
@@ -224,6 +226,7 @@ class BlockingWallet(BlockingDeciding):
                 timeout_s=timeout_s,
                 progress=told_to_caller(progress),
                 ended=told_to_caller(ended),
+                wait=wait,
             )
         )
 
@@ -397,9 +400,12 @@ class BlockingWallet(BlockingDeciding):
         name: str = "",
         request: PaymentRequest | str | None = None,
         timeout_s: float | None = None,
+        may_wait: bool = False,
     ) -> Outcome:
         return self._run(
-            self.wallet.refund(payment, amount, name=name, request=request, timeout_s=timeout_s)
+            self.wallet.refund(
+                payment, amount, name=name, request=request, timeout_s=timeout_s, may_wait=may_wait
+            )
         )
 
     def sign_badge(

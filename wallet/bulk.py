@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -17,12 +17,15 @@ from tallystick.network.proofs.receipts import Bundle, BundleItem
 from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
 from tallystick.wallet.answers import BulkAnswer, BulkResult, read_bulk
 from tallystick.wallet.checking import Checker
-from tallystick.wallet.core.outcomes import FinalOutcome, is_final
+from tallystick.wallet.core.outcomes import FinalOutcome, Interim, is_final
 from tallystick.wallet.core.signed import Signed
 from tallystick.wallet.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
-from tallystick.wallet.errors import Denied, NotTaken, OutcomeUnknown, Untrusted, WalletError
+from tallystick.wallet.errors import Denied, Held, NotTaken, OutcomeUnknown, Untrusted, WalletError
 from tallystick.wallet.request_ids import marked, request_id
 from tallystick.wallet.retrying import ATTEMPT_MS_MAX, Retrying, Tracker, told_of_before
+
+BulkWait: TypeAlias = Literal["ordered", "final"]
+"""With "ordered", a held payment is reported as `Held` instead of being awaited."""
 
 CHUNK_TRANSACTIONS: Final = 500
 """In one request, or fewer where a quota takes fewer. A node takes 2,048; smaller chunks keep all nodes busy."""
@@ -64,6 +67,7 @@ class Bulk:
         now_ms: Callable[[], int],
         ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
         height_before: int = 0,
+        wait: BulkWait = "final",
     ) -> None:
         """`ended` is called with the position and the outcome or error of each transaction, as soon as it is known."""
         self._endpoints = endpoints
@@ -74,6 +78,7 @@ class Bulk:
         self._now_ms = now_ms
         self._told = ended
         self._height_before = height_before
+        self._wait = wait
         self._began_s = time.monotonic()
         self._trackers = [Tracker(checker, endpoints, each) for each in signed]
         for position in sent_before:
@@ -259,6 +264,8 @@ class Bulk:
         outcome = self._checker.bundle_item(endpoint.name, bundle, item, self._signed[position])
         if is_final(outcome):
             self._end(position, told_of_before(outcome, self._height_before))
+        elif isinstance(outcome, Interim) and self._wait == "ordered":
+            self._end(position, Held(outcome))
 
     def _end(self, position: int, end: FinalOutcome | WalletError) -> None:
         if not isinstance(end, WalletError):
@@ -278,7 +285,7 @@ class Bulk:
                 self._endpoints,
                 self._checker,
                 signed,
-                "final",
+                self._wait,
                 left_s,
                 self._now_ms,
                 sent,
@@ -291,6 +298,8 @@ class Bulk:
             else:
                 if is_final(outcome):
                     self._end(position, outcome)
+                elif isinstance(outcome, Interim):
+                    self._end(position, Held(outcome))
             if self._progress is not None:
                 self._progress(sum(end is not None for end in self._ends))
 

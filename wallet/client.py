@@ -22,7 +22,7 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.app_token import AppToken
-from tallystick.wallet.bulk import Bulk
+from tallystick.wallet.bulk import Bulk, BulkWait
 from tallystick.wallet.checking import Checker
 from tallystick.wallet.connecting import Connecting
 from tallystick.wallet.core import build
@@ -257,12 +257,14 @@ class Wallet(Requesting, Deciding):
         timeout_s: float | None = None,
         progress: Callable[[int], None] | None = None,
         ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
+        wait: BulkWait = "final",
     ) -> list[FinalOutcome | WalletError]:
         """Send many transactions at once, spread over all nodes. Returns one outcome or error for each, in order.
 
         `progress` is called with the number that are done, `ended` with the position and the outcome or error of each as soon as it is
         known, so an interrupted call loses nothing. `sent_before`: positions of transactions that an earlier call may have sent. They may
-        have settled, even if their deadline has passed.
+        have settled, even if their deadline has passed. With `wait="ordered"`, the result of a held payment is the
+        error `Held`, whose `outcome` is the `Interim`; by default the call waits for its end.
         """
         self._check_open()
         with refusing():
@@ -281,6 +283,7 @@ class Wallet(Requesting, Deciding):
             self.now_ms,
             ended,
             height,
+            wait,
         )
         return await bulk.run()
 

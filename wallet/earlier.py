@@ -14,7 +14,7 @@ from tallystick.network.wire.faults import present
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.checking import Checker
 from tallystick.wallet.core.build import same_intent
 from tallystick.wallet.core.outcomes import (
@@ -25,7 +25,7 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     before,
 )
-from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import Held, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.node_reader import Reader
 from tallystick.wallet.used_ids import NoOutcome, UsedIds
 
@@ -115,11 +115,12 @@ def _receipt(outcome: ReceiptOutcome) -> Receipt:
 
 def _is_of(transaction: Transaction, outcome: ReceiptOutcome) -> bool:
     """Whether the outcome is that of the same payment; deadlines may differ."""
-    return same_intent(transaction, decode(_receipt(outcome).transaction))
+    raw = _receipt(outcome).transaction
+    return later_kind(raw) is None and same_intent(transaction, decode(raw))
 
 
 def _ended(first: ReceiptOutcome) -> FinalOutcome:
     """The earlier outcome, marked as one. `OutcomeUnknown` while the payment waits."""
     if isinstance(first, Interim):
-        raise OutcomeUnknown(f"Paid before under this id: {first.sentence}", first.reference)
+        raise Held(first, "Paid before under this id")
     return before(first)

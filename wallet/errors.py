@@ -5,12 +5,16 @@ ordering, nodes that lie, networks out of reach, and above all `OutcomeUnknown`:
 """
 
 from collections.abc import Callable
+from decimal import Decimal
 from functools import wraps
-from typing import ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, ParamSpec, Self, TypeVar
 
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import BY_CODE, RejectReason
 from tallystick.wallet.reference import Reference
+
+if TYPE_CHECKING:
+    from tallystick.wallet.core.outcomes import Interim
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -167,6 +171,23 @@ class NotSent(NotTaken, Refused):
         self.facts = facts
 
 
+class RefundTooLarge(NotSent):
+    """The refund exceeds what is left of the payment. Nothing was sent, and a retry will not help."""
+
+    code = "REFUND_TOO_LARGE"
+    hint = "Do not retry this refund. Refund at most the refundable amount."
+
+    refundable: Decimal
+    """The largest amount that can still be refunded."""
+
+    def __init__(self, refundable: Decimal, asset: str) -> None:
+        detail = f"of this payment {refundable} {asset} are left to refund"
+        WalletError.__init__(self, f"{self.code}: {detail}")
+        self.reason, self.detail, self.facts = RejectReason.BAD_FIELD, detail, {}
+        self.retryable = False
+        self.refundable = refundable
+
+
 class OutcomeUnknown(WalletError):
     """The transaction was sent, or may have been, and there is no final answer yet. Never pay again under another id.
 
@@ -186,6 +207,19 @@ class OutcomeUnknown(WalletError):
         self.reference = reference
 
 
+class Held(OutcomeUnknown):
+    """The payment is held for manual review, with its funds reserved. Do not pay it again."""
+
+    hint = "Do not pay again. Repeat the call, or use `wallet.end_of`, to get the final outcome."
+
+    outcome: "Interim"
+    """The verified interim outcome."""
+
+    def __init__(self, outcome: "Interim", context: str = "The payment is not final") -> None:
+        super().__init__(f"{context}: {outcome.sentence}", outcome.reference)
+        self.outcome = outcome
+
+
 _AN_ACCOUNT = "`tallystick account open` says an account's id; the address of a key is not one."
 
 HINTS = {
@@ -199,8 +233,8 @@ HINTS = {
     RejectReason.BAD_SIGNATURE: "The key, the account or the genesis file do not belong together.",
     RejectReason.WRONG_KEYS: "Sign with the account's present keys, under the same id: then nothing is paid twice.",
     RejectReason.UNAUTHENTICATED: "Give a token (--token-file) or a client certificate that the node knows.",
-    RejectReason.FOREIGN_ACCOUNT: "The token belongs to another participant than the account.",
-    RejectReason.FORBIDDEN: "The token lacks the scope for this: submit, read:own or read:all.",
+    RejectReason.FOREIGN_ACCOUNT: "The token is not valid for this account: it belongs to another participant or is bound to other accounts.",
+    RejectReason.FORBIDDEN: "Use a token with the scope that the message names.",
     RejectReason.BAD_KEY: "A public key is the 66 hex digits that `tallystick keys new` shows.",
     RejectReason.WRONG_KEYS: "`tallystick account show ACCOUNT` names the keys that count; sign with --keystore and --account.",
     RejectReason.UNKNOWN_ACCOUNT: _AN_ACCOUNT,

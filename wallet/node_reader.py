@@ -49,6 +49,17 @@ CONFIRM_S = 7.0
 """How long to wait for such a read. The node itself gives up on the quorum after 5 s."""
 
 
+class Holdings(dict[str, T]):
+    """Amounts by asset code. Indexing returns zero for a known asset that the account never held."""
+
+    def __init__(self, held: Mapping[str, T], zeros: Mapping[str, T] | None = None) -> None:
+        super().__init__(held)
+        self._zeros = dict(zeros or {})
+
+    def __missing__(self, asset: str) -> T:
+        return self._zeros[asset]
+
+
 @dataclass(frozen=True, slots=True)
 class Balance:
     """An account as of one certified block; proven, but only as new as `time_ms`."""
@@ -57,6 +68,7 @@ class Balance:
     height: int
     time_ms: int
     amounts: Mapping[str, Decimal]
+    """By asset code. `amounts["USD"]` is zero if the account never held that asset."""
     minor: Mapping[str, int]
     participant: int
     serial: int
@@ -154,8 +166,14 @@ class Reader:
 
         return await self.first(path, receipt)
 
-    async def balance(self, account: AccountId, confirmed: bool = False) -> Balance:
-        """The proven balances of an account. `confirmed`: the node first asks a quorum whether it is up to date."""
+    async def balance(
+        self, account: AccountId, confirmed: bool = False, terms: Terms | None = None
+    ) -> Balance:
+        """The proven balances of an account. `confirmed`: the node first asks a quorum whether it is up to date.
+
+        `terms`: the network's terms including the assets that were added since genesis.
+        """
+        terms = terms or self._terms
 
         def read(endpoint: Endpoint, answer: HttpAnswer) -> Balance:
             said = read_json(answer, AccountAnswer)
@@ -167,8 +185,11 @@ class Reader:
                 account=account,
                 height=header.height,
                 time_ms=header.time_ms,
-                amounts={code: Decimal(text) for code, text in texts.items()},
-                minor=minor,
+                amounts=Holdings(
+                    {code: Decimal(text) for code, text in texts.items()},
+                    {code: Decimal(terms.text(0, code)) for code in terms.exponents},
+                ),
+                minor=Holdings(minor, dict.fromkeys(terms.exponents, 0)),
                 participant=record.participant,
                 serial=record.serial,
                 tier=record.tier,
@@ -230,27 +251,42 @@ class Reader:
     async def height(self, timeout_s: float) -> int:
         """A height that f+1 nodes have reached, so an honest one has; 0 if they do not answer in time."""
         needed = self._checker.members.faults + 1
-        some = self._endpoints.ordered()[:needed]
         reached: dict[bytes, int] = {}  # by key: two ways through a balancer may lead to one node
         try:
             async with asyncio.timeout(timeout_s):
-                while True:
-                    async with asyncio.TaskGroup() as group:
-                        asked = [group.create_task(self._height(each)) for each in some]
-                    reached.update(task.result() for task in asked)
-                    if len(reached) >= needed or not self._endpoints.balanced:
-                        break
+                await self._add_heights(reached, needed, timeout_s)
+                while len(reached) < needed and self._endpoints.balanced:
                     await asyncio.sleep(self._endpoints.patience.pause_s)
+                    await self._add_heights(reached, needed, timeout_s)
         except TimeoutError:
             return 0
-        return min(reached.values(), default=0)
+        known = frozenset[bytes]().union(*(each.entry.pins for each in self._endpoints.all))
+        return min(reached.values(), default=0) if len(reached) >= min(needed, len(known)) else 0
 
-    async def _height(self, endpoint: Endpoint) -> tuple[bytes, int]:
-        """The key of the node that answered, and its height; 0 if it did not."""
+    async def _add_heights(self, reached: dict[bytes, int], needed: int, timeout_s: float) -> None:
+        """Query nodes until `needed` have responded. The next node replaces a failed or slow one."""
+        left, at_once = self._endpoints.ordered(), needed
+        running: set[asyncio.Task[tuple[bytes, int | None]]] = set()
+        try:
+            while len(reached) < needed and (running or left):
+                while left and len(running) + len(reached) < at_once:
+                    running.add(asyncio.create_task(self._height(left.pop(0))))
+                done, running = await asyncio.wait(
+                    running, timeout=timeout_s / 2, return_when=asyncio.FIRST_COMPLETED
+                )
+                at_once += 0 if done else len(running)
+                heights = (task.result() for task in done)
+                reached.update((key, height) for key, height in heights if height is not None)
+        finally:
+            for task in running:
+                task.cancel()
+
+    async def _height(self, endpoint: Endpoint) -> tuple[bytes, int | None]:
+        """The key of the node that answered, and its height; None if it did not."""
         async with self._endpoints.anew(endpoint) as way:
             status = (await self._status(way)).status
             key = next(iter(way.keys), endpoint.entry.pin)
-        return key, 0 if status is None else status.height
+        return key, None if status is None else status.height
 
     async def status(self) -> list[NodeStatus]:
         """What each node says about itself, in the order of the network file, observers last. All are asked at the same time."""

@@ -73,7 +73,7 @@ class Questions:
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
-        return await self.reader.balance(wanted, confirmed)
+        return await self.reader.balance(wanted, confirmed, self.terms)
 
     async def record(self, name: str) -> ProvenRecord:
         """One record of the certified state with its proof, verified; its `value` is None if it is proven that there is none.

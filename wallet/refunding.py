@@ -7,24 +7,35 @@ ever used (`used_ids`).
 
 import re
 from decimal import Decimal
-from typing import Final
+from typing import Any, Final
 
 from tallystick.network.proofs.naming import named_by, refund_name
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core import build
-from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Rejected, Settled
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.core import build, waiting
+from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.refunds import refund_id, refund_label
-from tallystick.wallet.errors import Denied, NotFound, NotSent, Unreachable, Untrusted
-from tallystick.wallet.history.entries import Entry
+from tallystick.wallet.errors import (
+    Denied,
+    Held,
+    NotFound,
+    NotSent,
+    OutcomeUnknown,
+    RefundTooLarge,
+    Unreachable,
+    Untrusted,
+)
+from tallystick.wallet.history.entries import Entry, place_from
 from tallystick.wallet.inputs import refusing
 from tallystick.wallet.rights import reads_the_ledger
-from tallystick.wallet.settling_requests import Settling, done_under, is_reserved
+from tallystick.wallet.settling_requests import Settling, is_reserved, outcome_under
 
-PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})")
+PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2})?")
+"""A position, or a `webhook-id`, which adds a third number."""
 INDEX_MAX: Final = 2**20 - 1
 """Behind everything that a block did."""
 REFUNDS_MAX: Final = 1_000
@@ -41,6 +52,7 @@ async def refund(
     name: str,
     request: PaymentRequest | None,
     timeout_s: float | None,
+    may_wait: bool = False,
 ) -> Outcome:
     """See `Wallet.refund`."""
     payment = await _proven(wallet, payment)
@@ -48,48 +60,114 @@ async def refund(
     with refusing():
         payer, came_minor = _to_refund(wallet, payment)
         wish_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
-        height, index = map(int, payment.place.split("-"))
+        height, index = place_from(payment.place)
         named = refund_name(height, index, _name(wallet, payment, name, request))
+    # A held refund counts as given, because its release needs no further step by the payee.
     given_minor = number = 0
-    last: Settled | None = None
+    last: Settled | Interim | None = None
     while number < REFUNDS_MAX:
         id_ = refund_id(height, index, number)
         now_ms = wallet._time_ms()
         found = await _refunded(wallet, payment, id_, now_ms, timeout_s)
         if found is not None:
             number += 1
-            if isinstance(found, Settled):
+            if isinstance(found, Settled | Interim):
+                given = _amount_minor(found)
                 if named_by(decode(found.receipt.transaction)) == named:
-                    return _same(found, wish_minor or came_minor - given_minor)
-                given_minor, last = given_minor + (found.amount_minor or 0), found
+                    return _repeated(_same(found, wish_minor or came_minor - given_minor), may_wait)
+                given_minor += given
+                last = last if isinstance(last, Interim) else found
             continue
         if last is not None and given_minor >= came_minor and wish_minor is None and not name:
-            return last  # colleagues have given back all of it, under names of theirs
+            return _repeated(last, may_wait)  # named refunds have returned all of it
         part_minor = _part(wallet, payment, wish_minor, came_minor - given_minor)
-        with refusing():
-            transfer = build.transfer(
-                wallet.terms,
-                account=wallet.account,
-                creditor=payer,
-                amount=wallet.terms.text(part_minor, payment.asset),
-                asset=payment.asset,
-                id=id_,
-                now_ms=now_ms,
-                payload_root=named,
-            )
-        outcome = await wallet.send_once(transfer, timeout_s)
+        draft = _draft(wallet, payer, part_minor, payment.asset, id_, now_ms, named, may_wait)
+        outcome = await _send(wallet, draft, timeout_s, may_wait)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
             return outcome
-        # A colleague was quicker: look at what he has given back.
+        # A concurrent refund took this id: count it, then use the next one.
     raise NotSent(RejectReason.BAD_FIELD, f"a payment is refunded in at most {REFUNDS_MAX} parts")
+
+
+async def refunded_minor(
+    wallet: Settling, payment: Entry, timeout_s: float | None
+) -> tuple[int, int]:
+    """Return the totals of a payment's settled refunds and of its held refunds, in minor units.
+
+    Raises:
+        Unreachable: Neither the nodes nor the books service can say which refunds exist.
+    """
+    height, index = place_from(payment.place)
+    settled_minor = held_minor = 0
+    for number in range(REFUNDS_MAX):
+        found = await outcome_under(wallet, refund_id(height, index, number), timeout_s)
+        if found is None:
+            break
+        if isinstance(found, Settled):
+            settled_minor += _amount_minor(found)
+        elif isinstance(found, Interim):
+            held_minor += _amount_minor(found)
+    return settled_minor, held_minor
+
+
+def _amount_minor(found: Settled | Interim) -> int:
+    """Return the amount of an earlier refund. Guessing it could lead to refunding too much."""
+    if later_kind(found.receipt.transaction) is not None:
+        detail = (
+            "a later release has refunded this payment; upgrade tallystick to count that refund"
+        )
+        raise NotSent(RejectReason.BAD_FIELD, detail)
+    return found.amount_minor or 0
+
+
+def _draft(
+    wallet: Settling,
+    payer: AccountId,
+    amount_minor: int,
+    asset: str,
+    id_: PaymentId,
+    now_ms: int,
+    named: bytes,
+    may_wait: bool,
+) -> Transaction:
+    """Return the unsigned refund."""
+    common: dict[str, Any] = {
+        "account": wallet.account,
+        "creditor": payer,
+        "amount": wallet.terms.text(amount_minor, asset),
+        "asset": asset,
+        "id": id_,
+        "now_ms": now_ms,
+    }
+    if may_wait:
+        return waiting.payment(wallet.terms, request=named, **common)
+    return build.transfer(wallet.terms, payload_root=named, **common)
+
+
+async def _send(
+    wallet: Settling, draft: Transaction, timeout_s: float | None, may_wait: bool
+) -> Outcome:
+    if not may_wait:
+        return await wallet.send_once(draft, timeout_s)
+    try:
+        return await wallet.send_once(draft, timeout_s, "ordered")
+    except OutcomeUnknown as unknown:  # a concurrent call may have sent the same refund
+        return await wallet._waiting_instead(unknown, draft)
+
+
+def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
+    """Return an earlier refund. Only a caller that passed `may_wait` expects `Interim`."""
+    if isinstance(found, Interim) and not may_wait:
+        raise Held(found, "An earlier refund is not final")
+    return found
 
 
 async def _refunded(
     wallet: Settling, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
-) -> FinalOutcome | None:
+) -> ReceiptOutcome | None:
     """The refund in this place, None if there was none yet."""
     try:
-        return await done_under(wallet, id_, timeout_s)
+        return await outcome_under(wallet, id_, timeout_s)
     except Unreachable:
         # Nobody remembers. No refund is older than its payment, so the ledger still refuses a second one of a recent payment.
         receipt = payment.receipt
@@ -120,6 +198,17 @@ async def _entry_at(wallet: Settling, place: str) -> Entry:
     if found is None:
         raise NotSent(RejectReason.BAD_FIELD, f"{place!r} is no place such as 48210-17")
     height, index = int(found[1]), int(found[2])
+    entry = await _look_up(wallet, height, index)
+    if entry is None:
+        await wallet.books.catch_up(wallet.account, height)
+        entry = await _look_up(wallet, height, index)
+    if entry is None:
+        raise NotFound(f"Nothing came into this account at {place}.")
+    return entry
+
+
+async def _look_up(wallet: Settling, height: int, index: int) -> Entry | None:
+    """Return the account's entry at a position, or None if the books service has none."""
     before = f"{height}-{index - 1}" if index else f"{max(0, height - 1)}-{INDEX_MAX}"
     try:
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=True)
@@ -127,14 +216,12 @@ async def _entry_at(wallet: Settling, place: str) -> Entry:
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=False)
         if await reads_the_ledger(wallet.endpoints, wallet.checker):
             raise Untrusted(NOT_PROVEN) from None
-    if not lines or lines[0].place != f"{height}-{index}":
-        raise NotFound(f"Nothing came into this account at {place}.")
-    return lines[0]
+    return lines[0] if lines and lines[0].place == f"{height}-{index}" else None
 
 
 def _to_refund(wallet: Settling, payment: Entry) -> tuple[AccountId, int]:
     """Whom to pay back, and how much came in, in minor units. By the receipt, where there is one."""
-    if payment.account != wallet.account or payment.counterparty is None or payment.moved <= 0:
+    if payment.account != wallet.account or payment.counterparty is None or not payment.received:
         raise Refused(RejectReason.BAD_FIELD, NOT_OURS)
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
@@ -152,14 +239,14 @@ def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest |
 
 
 def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
-    """How much to give back now. `NotSent` if that is more than is left."""
+    """How much to give back now. `RefundTooLarge` if that is more than is left."""
     if left_minor <= 0 or (wish_minor or 0) > left_minor:
-        left = f"{wallet.terms.text(left_minor, payment.asset)} {payment.asset}"
-        raise NotSent(RejectReason.BAD_FIELD, f"of this payment {left} are left to refund")
+        left = wallet.terms.text(max(0, left_minor), payment.asset)
+        raise RefundTooLarge(Decimal(left), payment.asset)
     return wish_minor or left_minor
 
 
-def _same(found: Settled, wish_minor: int) -> Settled:
+def _same(found: Settled | Interim, wish_minor: int) -> Settled | Interim:
     """Return the refund that was made under the same name. `NotSent` if it was of another amount, such as a part where all the rest is meant."""
     if wish_minor == found.amount_minor:
         return found

@@ -56,9 +56,12 @@ class Requesting(Governing):
     signer: Signer | None
     digester: Digester
     badges: Badges
-    looks_before_repeating = False
-    """Whether a new request is asked about as well. That costs a round trip; without it, a repeated call leaves a line "rejected, ID_TAKEN" in the
-    payer's history. Neither way pays twice."""
+    looks_before_repeating = True
+    """Whether `pay_request` looks up each attempt before sending it, at the cost of one round trip.
+
+    Without the lookup, a repeated call sends every earlier attempt again, and each adds a rejection
+    (ID_TAKEN) to the payer's history. Neither setting pays twice.
+    """
 
     def request(
         self,
@@ -172,6 +175,7 @@ class Requesting(Governing):
         name: str = "",
         request: PaymentRequest | str | None = None,
         timeout_s: float | None = None,
+        may_wait: bool = False,
     ) -> "Outcome":
         """Give back a payment that came in (or the one at this place), or a part of it; never more than came in, whoever refunds at the same time.
 
@@ -180,11 +184,16 @@ class Requesting(Governing):
         `request`: the one that was paid, if this wallet does not know it (`expect`); a name needs it, so that nobody can guess it from the
         ledger. Of a payment without a request, members of the network can test guesses of a name: let it say nothing.
         Whom to pay back and how much came in is read from the payment's receipt; for a token that is bound to single accounts it is the books' word.
+        `may_wait`: if a rule objects, the refund is held for manual review and the call returns
+        `Interim`. A held refund counts against the refundable amount.
+        Raises `RefundTooLarge` if the amount exceeds what is left.
         """
         from tallystick.wallet.refunding import refund
 
         known = self.expect(request) if request is not None else None
-        return await refund(cast("Settling", self), payment, amount, name, known, timeout_s)
+        return await refund(
+            cast("Settling", self), payment, amount, name, known, timeout_s, may_wait
+        )
 
     def sign_badge(
         self,

@@ -46,32 +46,66 @@ class Badges:
         self._now_ms = now_ms
         self.remembered: Remembered = {}
         """Wallets of one network may share it."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._locks: dict[int, asyncio.Lock] = {}
 
     async def check(self, badge: Badge, timeout_s: float | None = None) -> None:
-        """Raise `NotSent` unless today's keys of its bank have signed the badge, `Unreachable` if too few members tell them in time."""
-        bank, now_ms = bank_of(self._checker.genesis, badge.bank), self._now_ms()
-        if bank.id in self.remembered:
-            asked_ms, keys = self.remembered[bank.id]
-            if 0 <= now_ms - asked_ms < REMEMBERED_MS and is_signed(badge, keys, self._digester):
+        """Raise `NotSent` unless today's keys of its bank have signed the badge, `Unreachable` if too few members tell them in time.
+
+        Concurrent calls take turns and reuse the first response. If each queried all nodes, the TLS
+        handshakes alone could exceed the timeouts.
+        """
+        bank = bank_of(self._checker.genesis, badge.bank)
+        if self._is_known(badge):
+            return
+        limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
+        until_s, lock = time.monotonic() + limit_s, self._lock(bank.id)
+        try:
+            async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
+                await lock.acquire()
+        except TimeoutError:
+            raise _unreachable(bank, "an earlier query is still waiting for them") from None
+        try:
+            if self._is_known(badge):
                 return
-        keys = await self._keys_of(bank, timeout_s)
-        self.remembered[bank.id] = now_ms, keys
+            now_ms = self._now_ms()
+            keys = await self._keys_of(bank, until_s)
+            self.remembered[bank.id] = now_ms, keys
+        finally:
+            lock.release()
         check_signed(badge, bank.name, keys, self._digester)
 
-    async def _keys_of(self, bank: ParticipantEntry, timeout_s: float | None) -> RootKeys:
-        """Return the bank's keys; ask again and again for `timeout_s` (None: `Patience.unreachable_s`)."""
+    def _is_known(self, badge: Badge) -> bool:
+        """Return whether recently fetched keys of its bank have signed the badge."""
+        if badge.bank not in self.remembered:
+            return False
+        asked_ms, keys = self.remembered[badge.bank]
+        is_recent = 0 <= self._now_ms() - asked_ms < REMEMBERED_MS
+        return is_recent and is_signed(badge, keys, self._digester)
+
+    def _lock(self, bank: int) -> asyncio.Lock:
+        """Return the lock for one bank's query. A forked process has another event loop."""
+        if self._loop is not (loop := asyncio.get_running_loop()):
+            self._loop, self._locks = loop, {}
+        return self._locks.setdefault(bank, asyncio.Lock())
+
+    async def _keys_of(self, bank: ParticipantEntry, until_s: float) -> RootKeys:
+        """Return the bank's keys, retrying until `until_s` on the monotonic clock."""
         patience = self._endpoints.patience
-        until_s = time.monotonic() + (patience.unreachable_s if timeout_s is None else timeout_s)
         question, pause_s = _Question(self._endpoints, self._checker, bank), patience.pause_s
         while (keys := await question.ask()) is None:
             if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
-                raise Unreachable(
-                    f"Nothing was sent: too few members say which keys {bank.name} has today ({question.silence})",
-                    hint="Make the same call again once they answer.",
-                )
+                raise _unreachable(bank, question.silence)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, patience.pause_s_max)
         return keys
+
+
+def _unreachable(bank: ParticipantEntry, why: str) -> Unreachable:
+    return Unreachable(
+        f"Nothing was sent: too few members say which keys {bank.name} has today ({why})",
+        hint="Make the same call again once they answer.",
+    )
 
 
 class _Question:

@@ -23,13 +23,21 @@ from tallystick.wallet.core.outcomes import (
     FinalOutcome,
     Interim,
     Outcome,
+    ReceiptOutcome,
     Rejected,
     Settled,
     before,
 )
 from tallystick.wallet.core.payment_request import CLOCK_MS, ENDED, PaymentRequest, amount_to_pay
 from tallystick.wallet.endpoints import Endpoints
-from tallystick.wallet.errors import Archived, NotSent, OutcomeUnknown, Unreachable, WalletError
+from tallystick.wallet.errors import (
+    Archived,
+    Held,
+    NotSent,
+    OutcomeUnknown,
+    Unreachable,
+    WalletError,
+)
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.inputs import id_from, refusing
@@ -73,6 +81,9 @@ class Settling(Protocol):
     async def history(
         self, *, after: str, newest_first: bool, limit: int, receipts: bool
     ) -> Sequence[Entry]: ...
+    async def _waiting_instead(
+        self, unknown: OutcomeUnknown, meant: Transaction | None
+    ) -> Interim: ...
     async def _know(self, asset: str) -> None: ...
     def _time_ms(self) -> int: ...
 
@@ -148,7 +159,7 @@ async def _attempt(
     now_ms = wallet._time_ms()
     has_ended = now_ms >= asked.until_ms
     # No attempt is older than the request. While the ledger still reserves every id since then, it alone prevents a second payment, and
-    # nobody is asked first. A payment that may wait has a later deadline than that reckoning allows for.
+    # the lookup is optional. A payment that may wait has a later deadline than that reckoning allows for.
     if may_repeat and (
         has_ended or may_wait or not is_reserved(wallet, asked.made_s * 1_000, now_ms)
     ):
@@ -156,8 +167,9 @@ async def _attempt(
         if found is not None:
             return found
     elif may_repeat and wallet.looks_before_repeating:
+        look_s = LOOK_S if timeout_s is None else min(LOOK_S, timeout_s)
         with suppress(Unreachable, Archived):  # the ledger prevents a second payment anyway
-            if (found := await done_under(wallet, attempt, LOOK_S)) is not None:
+            if (found := await done_under(wallet, attempt, look_s)) is not None:
                 return found
     if has_ended:
         raise NotSent(RejectReason.SETTLE_BY_PASSED, ENDED)
@@ -205,7 +217,21 @@ def _payment(
 async def done_under(
     wallet: Settling, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
-    """What was done under an id of this account, marked as earlier; None if nothing ever was. It raises if nobody can tell."""
+    """As `outcome_under`, but raises `OutcomeUnknown` while the payment is held."""
+    found = await outcome_under(wallet, id_, timeout_s)
+    if isinstance(found, Interim):
+        raise Held(found, "An earlier payment waits")
+    return found
+
+
+async def outcome_under(
+    wallet: Settling, id_: PaymentId, timeout_s: float | None
+) -> ReceiptOutcome | None:
+    """Return the outcome under one of the account's ids, marked as earlier; None if it is unused.
+
+    Raises:
+        Unreachable: Neither the nodes nor the books service can say whether the id was used.
+    """
     found = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
     if isinstance(found, Rejected) and found.reason in TOOK_NO_ID:
         return None  # anybody can have such bytes rejected: the id is still there
@@ -213,8 +239,6 @@ async def done_under(
         if found.ever:
             return None
         raise Unreachable(NOBODY_KNOWS, hint=NOBODY_KNOWS_HINT)
-    if isinstance(found, Interim):
-        raise OutcomeUnknown(f"An earlier payment waits: {found.sentence}", found.reference)
     return before(found)
 
 

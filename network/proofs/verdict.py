@@ -60,6 +60,10 @@ class Verdict(Paying):
     payment: Payment | None = None
     """What the signed bytes pay; None for those that move no money. It was paid only if `status` says settled."""
 
+    def __bool__(self) -> bool:
+        """Return False if verification failed, or if it proves a payment that did not settle."""
+        return self.ok and self.status in (None, Status.SETTLED)
+
     @property
     def failed(self) -> Check | None:
         """The check that did not hold."""

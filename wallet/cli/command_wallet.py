@@ -15,8 +15,6 @@ from tallystick.wallet.errors import WalletError
 class CommandWallet(Wallet):
     """A wallet that records in `HANDOVER` what it is about to send."""
 
-    looks_before_repeating = True
-
     async def send(self, signed: Signed | Transaction, **how: Any) -> Outcome:
         """As `Wallet.send`, but a command that is run again with the same id gets the first outcome, and not ID_TAKEN."""
         sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)

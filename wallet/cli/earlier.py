@@ -9,12 +9,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from typing import Final
 
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.cli.file_job import JOURNAL, RESULTS
 from tallystick.wallet.cli.file_results import rows_in
@@ -39,13 +40,15 @@ _WAYS_ON: Final = "write that id again, or say --new-payments if this is a new p
 
 Intent = tuple[bytes, bytes, str, int, int]
 """Payer, receiver, asset, amount in minor units, settle_by."""
+ANY_TIME: Final = -1
+"""The settle_by of a payment that may be held: its signed bytes have no such field."""
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
     """The payment that has an id already."""
 
-    payment: Transfer
+    payment: Transfer | Payment
     height: int | None
     """The block in which it settled, as far as its journal says."""
 
@@ -80,7 +83,7 @@ class Recognised:
 @dataclass(frozen=True, slots=True)
 class _Earlier:
     raw: bytes
-    payment: Transfer
+    payment: Transfer | Payment
     name: str
     """The id as the other file wrote it; empty if nobody knows any more."""
     journal: Path
@@ -94,7 +97,8 @@ class _Earlier:
     @property
     def intent(self) -> Intent:
         said = self.payment
-        return said.account, said.creditor, said.asset, said.amount_minor, said.settle_by_ms
+        settle_by_ms = said.settle_by_ms if isinstance(said, Transfer) else ANY_TIME
+        return said.account, said.creditor, said.asset, said.amount_minor, settle_by_ms
 
 
 class _Others:
@@ -120,14 +124,14 @@ class _Others:
         return None
 
     def _alike(self, line: Line) -> Iterator[tuple[_Earlier, str]]:
-        intent = _intent(line)
-        for mark in sorted(marks_of(line.id_text)):
+        intents = _intents(line)
+        for intent, mark in product(intents, sorted(marks_of(line.id_text))):
             for each in self._by_mark.get((intent, mark), ()):
                 if is_respelled(each.name, line.id_text):
                     yield each, each.name
         for name in former_spellings(line.id_text) if self._nameless else ():
             former = self._nameless.get((line.account, parse_id(name)))
-            if former is not None and former.intent == intent:
+            if former is not None and former.intent in intents:
                 yield former, name
 
 
@@ -157,7 +161,8 @@ def recognise(
             if now_ms <= each.payment.valid_until_ms + reserved_ms:
                 by_id[each.key].append(each)
     for line in new:
-        if earlier := same_id.get((_key(line), _intent(line))):
+        candidates = (same_id.get((_key(line), intent)) for intent in _intents(line))
+        if earlier := next(filter(None, candidates), None):
             digest = digester.digest(earlier.payment)
             # In the file's own journal: an earlier run of this very file found it paid, while another run was paying it.
             if digest in own.settled or now_ms <= earlier.payment.valid_until_ms + reserved_ms:
@@ -219,7 +224,7 @@ def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
         for raw, name in signed:
             with suppress(Refused):
                 said = decode(raw)
-                if not isinstance(said, Transfer) or said.chain != chain:
+                if not isinstance(said, Transfer | Payment) or said.chain != chain:
                     continue
                 if not name:
                     names = _names_in_results(path) if names is None else names
@@ -248,5 +253,7 @@ def _key(line: Line) -> Key:
     return line.account, line.id
 
 
-def _intent(line: Line) -> Intent:
-    return line.account, line.creditor, line.asset, line.amount_minor, line.settle_by_ms
+def _intents(line: Line) -> tuple[Intent, Intent]:
+    """Return the line's intent as sent without and with `--may-wait`."""
+    money = line.account, line.creditor, line.asset, line.amount_minor
+    return (*money, line.settle_by_ms), (*money, ANY_TIME)

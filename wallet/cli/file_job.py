@@ -35,6 +35,8 @@ class FileJob:
     """Which one of a workbook to pay; empty if there is one only."""
     payees: str = ""
     """The code that a dry run has shown for the payees from the bank's directory."""
+    may_wait: bool = False
+    """Whether a line to which a rule objects is held for manual review instead of rejected."""
 
     @property
     def journal(self) -> Path:

@@ -3,12 +3,15 @@
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from msgspec import structs
+
 from tallystick.wallet.cli.journal import Key
+from tallystick.wallet.core import waiting
 from tallystick.wallet.core.build import transfer
 from tallystick.wallet.core.payment_file import Line
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.transactions import Transfer
+    from tallystick.network.wire.transactions import Payment, Transfer
     from tallystick.wallet.client import Wallet
 
 
@@ -31,6 +34,25 @@ def transfer_of(
         valid_for_ms=valid_for_ms,
         settle_by_ms=line.settle_by_ms,
     )
+
+
+def holdable_payment_of(
+    wallet: "Wallet", line: Line, now_ms: int, valid_for_ms: int | None
+) -> "Payment":
+    """Return the line as a payment that may be held, at most until its `settle_by`."""
+    payment = waiting.payment(
+        wallet.terms,
+        account=line.account,
+        creditor=line.creditor,
+        amount=line.amount,
+        asset=line.asset,
+        id=line.id,
+        now_ms=now_ms,
+        valid_for_ms=valid_for_ms,
+    )
+    if 0 < line.settle_by_ms < payment.valid_until_ms:
+        return structs.replace(payment, valid_until_ms=line.settle_by_ms)
+    return payment
 
 
 def local_time(time: datetime) -> datetime:

@@ -28,7 +28,7 @@ from tallystick.wallet.core.build import parse_id, same_intent
 from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, before
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.respelled import former_spellings
-from tallystick.wallet.errors import OutcomeUnknown
+from tallystick.wallet.errors import Held
 from tallystick.wallet.used_ids import NoOutcome
 from tallystick.wallet.used_in_bulk import perhaps_used, settled_among
 
@@ -215,7 +215,7 @@ def _receipt(outcome: ReceiptOutcome) -> Receipt:
 def end_of(first: ReceiptOutcome) -> End:
     """The earlier outcome as that of a line; what still waits is not known yet."""
     if isinstance(first, Interim):
-        return OutcomeUnknown(f"Sent before under this id: {first.sentence}", first.reference)
+        return Held(first, "Sent before under this id")
     return before(first)
 
 

@@ -35,7 +35,7 @@ from tallystick.wallet.core.rows import bare
 from tallystick.wallet.core.spreadsheet_output import Cell, guarded, unguarded, workbook_of
 from tallystick.wallet.core.tables import tables_in
 from tallystick.wallet.core.workbook import ZIP
-from tallystick.wallet.errors import BadFile, NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import BadFile, Held, NotTaken, OutcomeUnknown, WalletError
 from tallystick.wallet.network_file import read_bounded
 
 End = FinalOutcome | WalletError
@@ -69,8 +69,17 @@ def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
 
 
 def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
-    """One payment and its end. `outcome`: settled, rejected, expired, unknown, refused or error."""
+    """One payment and its end. `outcome`: settled, rejected, expired, held, unknown, refused or error."""
     row = payment_row(line, terms)
+    if isinstance(end, Held):
+        held = end.outcome
+        return row | {
+            "outcome": held.state,
+            "reason": held.reason.code,
+            "detail": held.reason.sentence,
+            "height": held.height,
+            "digest": held.reference.digest.hex(),
+        }
     if isinstance(end, WalletError):
         outcome = (
             "unknown"
@@ -198,6 +207,10 @@ def show_summary(
         typer.secho(f"skipped: {harmless(fault)}", fg="yellow", err=True)
     where = f"Each line's outcome: {job.results_file}. " if written else ""
     typer.echo(f"{where}To go on or ask again, run the same command.")
+    if any(row["outcome"] == "held" for row in rows):
+        typer.echo(
+            "Held payments await manual review, with their funds reserved. Do not pay them again."
+        )
     if any(row["outcome"] in ("rejected", "expired") and row.get("height") for row in rows):
         typer.echo(
             "What was rejected is not paid: mend its cause, and --pay-rejected pays it under a new id."

@@ -218,7 +218,7 @@ def _show(entries: "Sequence[Entry]") -> None:
 def _whom(entry: "Entry") -> str:
     """Return the counterparty's bank and the beginning of its account; --json has it whole."""
     if entry.counterparty is None:
-        return "issued"
+        return "" if entry.status == "unknown" else "issued"
     return f"{entry.bank[:12]} {entry.counterparty.hex()[:6]}…"
 
 
@@ -226,6 +226,8 @@ def _note(entry: "Entry") -> str:
     """Return the payment's reference or the beginning of its id, and why it did not settle."""
     if entry.status != "settled":
         why = f"{entry.status} {entry.reason or ''}".strip()
+        if entry.status in ("rejected", "expired") and entry.moved > 0:
+            why += ", reserved funds returned"
         return f"{why}: {entry.reference}" if entry.reference else why
     if entry.refunds:
         return f"refund of {entry.refunds}"

@@ -90,7 +90,13 @@ def pay(
     if job is not None:
         if creditor or amount or asset or id_ or who.approvals:
             raise typer.BadParameter("either a file, or CREDITOR AMOUNT ASSET (and --approvals)")
-        _pay_file(who, replace(job, valid_for_s=valid_for, timeout_s=timeout), json)
+        if keep or wait != "final":
+            raise typer.BadParameter(
+                "--keep and --wait do not apply to --file, which has its own journal; remove them"
+            )
+        _pay_file(
+            who, replace(job, valid_for_s=valid_for, timeout_s=timeout, may_wait=may_wait), json
+        )
         return
     if _is_request(creditor, asset):
         if asset or keep or valid_for or wait != "final" or who.approvals:

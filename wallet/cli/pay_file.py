@@ -20,7 +20,7 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.wallet.cli.earlier import remember
 from tallystick.wallet.cli.file_desk import Desk, with_faults
 from tallystick.wallet.cli.file_job import FileJob
-from tallystick.wallet.cli.file_lines import key_of, transfer_of
+from tallystick.wallet.cli.file_lines import holdable_payment_of, key_of, transfer_of
 from tallystick.wallet.cli.file_results import (
     SHOWN_MAX,
     End,
@@ -207,6 +207,7 @@ async def _submit(
             timeout_s=desk.job.timeout_s,
             progress=lambda count: advance(done + count),
             ended=ended,
+            wait="ordered",
         )
         for position, end in enumerate(found):  # those without an end as well
             ended(position, end)
@@ -222,9 +223,9 @@ async def _submit(
             course.ended[n] = NotTaken(RejectReason.SETTLE_BY_PASSED, sentence)
     valid_for_ms = None if desk.job.valid_for_s is None else desk.job.valid_for_s * 1_000
     left = [n for n in range(len(lines)) if n not in course.ended]
+    draft = holdable_payment_of if desk.job.may_wait else transfer_of
     due = {
-        n: before.get(n) or wallet.sign(transfer_of(wallet, lines[n], now_ms, valid_for_ms))
-        for n in left
+        n: before.get(n) or wallet.sign(draft(wallet, lines[n], now_ms, valid_for_ms)) for n in left
     }
     new = [n for n in left if desk.journal.signed.get(key_of(lines[n])) is not due[n]]
     names = {key_of(lines[n]): lines[n].id_text for n in new}

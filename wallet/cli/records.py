@@ -1,5 +1,6 @@
 """`tallystick record`: fetch one record of the certified state, or the proof that there is none, and verify such a file offline."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -19,13 +20,16 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 FIELDS = {
-    b"account": ("participant", "serial", "tier", "threshold", "keys", "balances", "sent"),
+    b"account": (
+        "participant", "serial", "tier", "threshold", "keys", "balances", "sent",
+        "holds_begun", "holds_ended",
+    ),
     b"asset": ("exponent", "issuer", "supply_cap_minor", "supply_minor"),
     b"assets": ("added",),
     b"role": ("holder", "after_ms", "since_height", "account", "id"),
     b"tier": ("tier", "since_height", "account", "id"),
     b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),
-}
+}  # fmt: skip
 """What the fields of a record of format 1 or 2 are called, after that number; by the first word of its key."""
 
 ENTRIES = {
@@ -150,11 +154,19 @@ def _say(record: "ProvenRecord", genesis: "Genesis") -> None:
     if names is None:
         typer.echo(f"  {harmless(document['fields'])}")  # this release has no names for it
         return
-    for name, field in zip(names, fields, strict=True):
+    for name, field in _labelled(names, fields):
         if name not in ENTRIES:
             typer.echo(f"  {name}: {harmless(field)}")
             continue
         typer.echo(f"  {name}:{'' if field else ' none'}")
         for entry in field:
-            said = zip(ENTRIES[name], entry, strict=True)
+            said = _labelled(ENTRIES[name], entry)
             typer.echo("    " + ", ".join(f"{part} {harmless(value)}" for part, value in said))
+
+
+def _labelled(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:
+    """Pair values with their names. Trailing fields are optional, and later releases add more."""
+    return [
+        (names[index] if index < len(names) else f"field {index + 1}", value)
+        for index, value in enumerate(values)
+    ]

@@ -110,6 +110,10 @@ def refund(
         typer.Option("--request", help="The request that was paid, or its file; --name needs it."),
     ] = None,
     *,
+    may_wait: Annotated[
+        bool,
+        typer.Option("--may-wait", help="If a rule objects, hold the refund for manual review."),
+    ] = False,
     who: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
@@ -126,7 +130,7 @@ def refund(
     async def call(wallet: "Wallet") -> "Outcome":
         text = None if paid is None else text_of(paid)
         return await wallet.refund(
-            place, amount or None, name=part, request=text, timeout_s=timeout
+            place, amount or None, name=part, request=text, timeout_s=timeout, may_wait=may_wait
         )
 
     send(who, call, json)

@@ -6,7 +6,7 @@ the first. Whoever corrects it must know both before he chooses.
 
 from shlex import quote
 
-from tallystick.network.wire.transactions import Transaction, Transfer
+from tallystick.network.wire.transactions import Payment, Transaction, Transfer
 from tallystick.wallet.core.build import Terms
 from tallystick.wallet.core.payment_file import Line
 
@@ -15,7 +15,7 @@ def taken_by(line: Line, first: Transaction, height: int | None, terms: Terms, n
     """Why the line cannot be paid under its id. `first`: what was signed under it; `height`: the block in which that settled, None if
     nothing here says so."""
     name = line.id_text
-    if not isinstance(first, Transfer):
+    if not isinstance(first, Transfer | Payment):
         return f"{name} was signed before for something else than a payment: give this one a new id"
     was = f"{terms.text(first.amount_minor, first.asset)} {first.asset} to {first.creditor.hex()}"
     now = f"{terms.text(line.amount_minor, line.asset)} {line.asset}"

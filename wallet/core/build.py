@@ -345,13 +345,28 @@ def _without_fault(draft: T) -> T:
 def same_intent(one: Transaction, other: Transaction) -> bool:
     """Whether two transactions mean the same, whatever their deadline, signatures, random seed and the values that they replace. A payment
     that may wait is the same as one that may not: whoever hears that the first one was rejected pays again."""
+    if isinstance(one, Payment) or isinstance(other, Payment):
+        one, other = _as_transfer(one), _as_transfer(other)
     return _bare(one) == _bare(other)
 
 
-def _bare(transaction: Transaction) -> Transaction:
-    if isinstance(transaction, Payment) and transaction.request == ZERO:
+def _as_transfer(transaction: Transaction) -> Transaction:
+    """Return a form in which a `Payment` and a `Transfer` can be compared.
+
+    A `Payment` has no `settle_by_ms`, and names its request in a field of its own.
+    """
+    if isinstance(transaction, Payment) and ZERO in (transaction.request, transaction.payload_root):
         shared = set(Transfer.__struct_fields__) & set(Payment.__struct_fields__)
-        transaction = Transfer(**{name: getattr(transaction, name) for name in shared})
+        values = {name: getattr(transaction, name) for name in shared}
+        if transaction.request != ZERO:
+            values["payload_root"] = transaction.request
+        return Transfer(**values)
+    if isinstance(transaction, Transfer):
+        return msgspec.structs.replace(transaction, settle_by_ms=0)
+    return transaction
+
+
+def _bare(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     if isinstance(transaction, Change):  # once it has settled, the same wish replaces other values

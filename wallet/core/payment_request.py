@@ -67,6 +67,12 @@ class RequestVerdict(StrEnum):
     """Another payment has paid the request before: give this one back."""
     WRONG_ASSET = "wrong asset"
     ANOTHER = "another request"
+    NOT_SETTLED = "not settled"
+    """The entry is not a settled payment into the payee's account."""
+
+    def __bool__(self) -> bool:
+        """Return True for `PAID` only."""
+        return self is RequestVerdict.PAID
 
 
 class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -161,6 +167,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """What a payment that came in means. `paid_by`: the place of the one that has paid this request already, if you know one."""
         if payment.request != self.commitment or payment.account != self.payee:
             return RequestVerdict.ANOTHER
+        if payment.moved <= 0 or getattr(payment, "status", "settled") != "settled":
+            return RequestVerdict.NOT_SETTLED
         if payment.asset != self.asset:
             return RequestVerdict.WRONG_ASSET
         if not self.several and paid_by not in (None, payment.place):

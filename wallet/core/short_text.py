@@ -7,6 +7,7 @@ shortened text is refused. In capital letters it fits the compact alphabet of QR
 import base64
 import binascii
 import re
+from itertools import accumulate
 from typing import Final, Generic, TypeVar
 from urllib.parse import unquote
 
@@ -20,8 +21,10 @@ T = TypeVar("T")
 TEXT_LENGTH_MAX: Final = 4_096
 """Characters: ten signatures, the longest reference in four-byte letters, and a link around it need less than 3,000."""
 _CHECK_BYTES: Final = 4
-_BETWEEN: Final = re.compile(r"[\s\u00ad\u200b-\u200f\u2060\ufeff]+")
-"""What mail programs, messengers and editors put into a long text."""
+_BETWEEN: Final = re.compile(r"[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+")
+"""What mail programs, messengers and editors put into a long text, including quotation markers."""
+BREAKS_MAX: Final = 256
+"""Breaks that are tried as the end of a text; the longest text has fewer lines of 12 characters."""
 
 
 class ShortText(Generic[T]):
@@ -44,23 +47,24 @@ class ShortText(Generic[T]):
         return f"{self.scheme}:{text.rstrip('=')}"
 
     def read(self, text: str) -> T:
-        """The value of a text, also inside a link, in small letters or broken into lines. `Refused` says what is wrong with it."""
+        """The value of a text, also inside a link, in small letters, broken into lines or quoted in a mail. `Refused` says what is wrong with it."""
         if len(text) > TEXT_LENGTH_MAX:
             raise Refused(
                 RejectReason.OVERSIZED, f"{self.what} has at most {TEXT_LENGTH_MAX} characters"
             )
-        plain = unquote(text).upper()
-        for each in (
-            plain,
-            _BETWEEN.sub("", plain),
-        ):  # a text among words, or one that was broken into lines
-            found = self._find.search(each)
-            value = None if found is None else self._value(found[1])
-            if value is not None:
-                return value
+        pieces = _BETWEEN.split(unquote(text).upper())
+        found = self._find.search("".join(pieces))
         if found is None:
             detail = f"this is not {self.what}: it begins with {self.scheme}:"
             raise Refused(RejectReason.BAD_FIELD, detail)
+        # Words that follow the text, such as a greeting, have been joined to it. It ends at one of
+        # the breaks, and the checksum shows at which.
+        begin, end = found.span(1)
+        breaks = [each for each in accumulate(map(len, pieces)) if begin < each < end]
+        for each in (end, *breaks[:BREAKS_MAX]):
+            value = self._value(found[1][: each - begin])
+            if value is not None:
+                return value
         detail = f"a part of {self.what} is missing or mistyped: copy all of it, or scan it again"
         raise Refused(RejectReason.BAD_FIELD, detail)
 

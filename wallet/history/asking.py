@@ -29,6 +29,8 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.cases import CaseAnswer, CasesAnswer
 from tallystick.wallet.history.entries import (
+    OPEN,
+    STATUSES,
     ChangeAnswer,
     ChangesAnswer,
     Entry,
@@ -44,6 +46,7 @@ from tallystick.wallet.history.entries import (
     place_from,
     statement_of,
 )
+from tallystick.wallet.history.lines import decode_line
 from tallystick.wallet.history.proving import check_period, proven
 from tallystick.wallet.node_reader import Reader
 
@@ -80,12 +83,21 @@ NO_RECEIPTS_HINT: Final = (
 
 TOOK_NO_ID: Final = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
 """Reasons of transactions that left their id to another one."""
+UNKNOWN_ACCOUNT_CODES: Final = frozenset({"FOREIGN_ACCOUNT", "NOT_FOUND"})
 
 
 class Asking:
     """Questions about accounts, for one wallet."""
 
-    def __init__(self, endpoints: "Endpoints", checker: "Checker", terms: "Terms") -> None:
+    def __init__(
+        self,
+        endpoints: "Endpoints",
+        checker: "Checker",
+        terms: "Terms",
+        nodes: Reader | None = None,
+    ) -> None:
+        """`nodes`: queried for the ledger's height, and for receipts that the books service withholds."""
+        self._nodes = nodes
         self._reader = Reader(endpoints, checker, terms)
         self._endpoints = endpoints
         self._checker = checker
@@ -108,7 +120,9 @@ class Asking:
         while len(found) < limit:
             asked["limit"] = min(PAGE_MAX, limit - len(found))
             page = await self._get(f"/v1/accounts/{account.hex()}/history", asked, PageAnswer)
-            lines = await self._with_receipts(page.lines) if receipts else page.lines
+            lines = [decode_line(each) for each in page.lines]
+            if receipts:
+                lines = await self._with_receipts(lines)
             found += [
                 proven(self._checker, account, line) if receipts else entry_of(line)
                 for line in lines
@@ -134,7 +148,36 @@ class Asking:
         def read(_: Endpoint, answer: HttpAnswer) -> LineAnswer:
             return replace(line, receipt=read_json(answer, dict[str, Any]))
 
-        return await self._reader.first(f"/v1/receipts/{line.place}", read)
+        try:
+            return await self._reader.first(f"/v1/receipts/{line.place}", read)
+        except (Denied, NotFound) as error:
+            if line.status not in STATUSES:
+                return line  # an entry of a later release may have no receipt
+            if isinstance(error, NotFound):
+                raise
+            document = await self._receipt_from_nodes(line)
+            if document is None and line.status not in OPEN:
+                raise
+            return replace(line, receipt=document)
+
+    async def _receipt_from_nodes(self, line: LineAnswer) -> dict[str, Any] | None:
+        """Return a node's receipt for the line, or None if no node shows one of its position."""
+        is_received = entry_of(line).received
+        payer = line.other.account if is_received and line.other is not None else line.account
+
+        def read(endpoint: Endpoint, answer: HttpAnswer) -> dict[str, Any]:
+            document = read_json(answer, dict[str, Any])
+            receipt = self._checker.receipt_of_place(endpoint.name, document).receipt
+            if receipt is None or (receipt.outcome.height, receipt.outcome.index) != place_from(
+                line.place
+            ):
+                raise NotFound(f"{endpoint.name} has another outcome under this id")
+            return document
+
+        if self._nodes is not None:
+            with suppress(WalletError):
+                return await self._nodes.first(f"/v1/receipts/{payer}/{line.id}", read)
+        return None
 
     async def changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
         """What people have changed, the newest first."""
@@ -154,7 +197,7 @@ class Asking:
         path = f"/v1/accounts/{account.hex()}/statement"
         answer = await self._get(path, filters, StatementAnswer)
         self.known_ms = answer.as_of.time_ms
-        return statement_of(answer)
+        return statement_of(answer, map(decode_line, answer.lines))
 
     async def proven(self, account: "AccountId", filters: Filters, reached: int) -> ProvenStatement:
         """A statement that proves itself, verified, and of at least the whole period that the filters name. `reached`: a height that the ledger had before this call, 0
@@ -264,6 +307,10 @@ class Asking:
                     raise
         return (await self._get("/v1/waiting", filters, CasesAnswer)).cases
 
+    async def wait_for(self, account: "AccountId", height: int) -> None:
+        """Wait until the books service has indexed a block. Raises `NotTaken` (NOT_READY) if it lags."""
+        await self._get(f"/v1/accounts/{account.hex()}/history", {"limit": 1}, PageAnswer, height)
+
     async def newest(self) -> str:
         """The height that the books have come to: a stream goes on behind it."""
         return str((await self._get("/v1/status", {}, StatusAnswer)).height)
@@ -275,6 +322,23 @@ class Asking:
         least = max(reached, self._checker.height)
         if least and path != "/v1/status":
             said["min_height"] = least
-        return await self._reader.first(
-            f"{path}?{urlencode(said)}", lambda _, answer: read_json(answer, shape), ANSWER_S
-        )
+        try:
+            return await self._reader.first(
+                f"{path}?{urlencode(said)}", lambda _, answer: read_json(answer, shape), ANSWER_S
+            )
+        except (Denied, NotFound) as error:
+            if reached or not path.startswith("/v1/accounts/"):
+                raise
+            height = await self.height_for_retry(error)
+            if height <= least:
+                raise
+        return await self._get(path, filters, shape, height)
+
+    async def height_for_retry(self, error: Denied | NotFound) -> int:
+        """Return the ledger's height if indexing lag could explain the error, else 0.
+
+        A books service that has not indexed the opening of an account reports it as foreign or unknown.
+        """
+        if self._nodes is None or error.code not in UNKNOWN_ACCOUNT_CODES:
+            return 0
+        return await self._nodes.height(self._endpoints.patience.answer_s)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.wallet.endpoints import Endpoints
-from tallystick.wallet.errors import Unreachable
+from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.asking import Asking
 from tallystick.wallet.history.cases import CaseAnswer
 from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
@@ -43,10 +43,10 @@ class BooksClient:
     ) -> None:
         self._books = tuple(books)
         self._endpoints = nodes.like(self._books)
-        self._asking = Asking(self._endpoints, checker, terms)
+        self._nodes = Reader(nodes, checker, terms)
+        self._asking = Asking(self._endpoints, checker, terms, self._nodes)
         self.payees = Payees(self._endpoints)
         """The bank's own directory: which account a name, an IBAN or a number at a bank leads to."""
-        self._nodes = Reader(nodes, checker, terms)
         self._checker = checker
         self.orders = Orders()
         """The requests whose payments are given with their orders' references."""
@@ -88,6 +88,15 @@ class BooksClient:
         """See `Asking.outcome`."""
         return await self._asking.outcome(account, id_, min_height)
 
+    async def catch_up(self, account: "AccountId", height: int) -> None:
+        """Wait until the books service has indexed block `height`, or all blocks if the ledger is shorter.
+
+        Raises:
+            NotTaken: With NOT_READY, if the books service is still behind after a few seconds.
+        """
+        reached = await self._nodes.height(self._endpoints.patience.answer_s)
+        await self._asking.wait_for(account, min(height, reached or height))
+
     async def cases(self) -> tuple[CaseAnswer, ...]:
         """See `Asking.cases`."""
         return await self._asking.cases(await self._nodes.height(self._endpoints.patience.answer_s))
@@ -123,10 +132,21 @@ class BooksClient:
         async def begin(place: str | None) -> AsyncGenerator[Entry]:
             credentials, patience = self._endpoints.credentials, self._endpoints.patience
             listening = Listening(self._books, credentials, patience)
-            found = incoming(listening, self._checker, account, place, asset, receipts)
-            async with aclosing(found) as payments:
-                async for payment in payments:
-                    yield self.orders.named(payment)
+            min_height = 0
+            while True:
+                found = incoming(
+                    listening, self._checker, account, place, asset, receipts, min_height
+                )
+                try:
+                    async with aclosing(found) as payments:
+                        async for payment in payments:
+                            place = payment.place
+                            yield self.orders.named(payment)
+                except (Denied, NotFound) as error:
+                    if min_height or not (min_height := await self._asking.height_for_retry(error)):
+                        raise
+                else:
+                    return
 
         async def newest() -> str:
             try:

@@ -3,7 +3,7 @@
 A line is what the books say. With its receipt it is proven: `Wallet.incoming` gives each payment with one that has been verified.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -25,6 +25,10 @@ INDEX_MAX = 2**63 - 1
 """Larger than any index in a block."""
 OPEN = ("queued", "held")
 """States in which a payment waits, and has no outcome yet."""
+STATUSES = ("settled", "rejected", "expired", *OPEN)
+"""The statuses that this release understands."""
+UNKNOWN = "unknown"
+"""Status of an entry that this release cannot decode or verify, such as a later kind of payment."""
 
 
 class PartyAnswer(Struct, frozen=True):
@@ -63,7 +67,8 @@ class AsOfAnswer(Struct, frozen=True):
 
 
 class PageAnswer(Struct, frozen=True):
-    lines: tuple[LineAnswer, ...]
+    lines: tuple[dict[str, Any], ...]
+    """Decoded one by one, see `lines.decode_line`."""
     as_of: AsOfAnswer
     next: Place | None = None
 
@@ -136,7 +141,7 @@ class StatementAnswer(Struct, frozen=True):
     first_height: int
     last_height: int
     totals: tuple[TotalsAnswer, ...]
-    lines: tuple[LineAnswer, ...]
+    lines: tuple[dict[str, Any], ...]
     as_of: AsOfAnswer
 
 
@@ -156,11 +161,15 @@ class Entry:
     amount: Decimal
     """What the payment was about."""
     moved: Decimal
-    """What the account's balance changed by: negative when money left, 0 when nothing moved."""
+    """What the account's balance changed by: negative when money left, 0 when nothing moved.
+
+    It is also positive when the reserved funds of a held payment return. Use `received` to test for
+    an incoming payment.
+    """
     balance: Decimal
     """Afterwards."""
     status: str
-    """settled, rejected, expired, queued or held."""
+    """settled, rejected, expired, queued or held. Any other value marks an entry of a later release."""
     reason: str
     """Why it did not settle, such as INSUFFICIENT_FUNDS; empty if it did, or if that is not for this account to know."""
     advice: str
@@ -180,15 +189,23 @@ class Entry:
     __repr__ = readable
 
     def __str__(self) -> str:
-        verb = "from" if self.moved > 0 else "to"
+        if self.status not in STATUSES:
+            return f"entry {self.place} ({self.status}): upgrade tallystick to read it"
+        verb = "from" if self.received else "to"
         whom = "issued" if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
         still = "it may still settle" if self.status in OPEN else "no money moved"
         said = "" if self.status == "settled" else f" ({self.status}: {self.reason or still})"
+        said += ", reserved funds returned" if self.moved > 0 and not self.received else ""
         what = f", {self.order}" if self.order else ""
         what += f", refund of {self.refunds}" if self.refunds else ""
         return (
             f"{self.moved or self.amount} {self.asset} {whom}{what}{said}, balance {self.balance}"
         )
+
+    @property
+    def received(self) -> bool:
+        """Whether this entry is a settled payment into the account."""
+        return self.status == "settled" and self.moved > 0
 
     @property
     def time(self) -> datetime:
@@ -246,8 +263,8 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
     )
 
 
-def statement_of(answer: StatementAnswer) -> Statement:
-    """The statement for an app."""
+def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statement:
+    """Build the statement from a response and its decoded lines."""
     totals = tuple(
         Totals(
             asset=each.asset,
@@ -260,7 +277,7 @@ def statement_of(answer: StatementAnswer) -> Statement:
         for each in answer.totals
     )
     account = AccountId(bytes.fromhex(answer.account))
-    entries = tuple(entry_of(line) for line in answer.lines)
+    entries = tuple(entry_of(line) for line in lines)
     return Statement(account, answer.first_height, answer.last_height, totals, entries)
 
 

@@ -9,17 +9,21 @@
 The books only say where to look: what an app gets is what the receipt proves (`proving`), and each payment once.
 """
 
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
+from urllib.parse import urlencode
 
-from tallystick.wallet.history.entries import Entry, entry_of, place_from
+from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, place_from
 from tallystick.wallet.history.proving import proven
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.checking import Checker
     from tallystick.wallet.history.listening import Listening
+
+log = logging.getLogger("tallystick.wallet")
 
 
 def stream_path(account: "AccountId") -> str:
@@ -87,16 +91,27 @@ async def incoming(
     after: str | None,
     asset: str | None,
     receipts: bool,
+    min_height: int = 0,
 ) -> AsyncGenerator[Entry]:
     """What comes into an account behind the place `after`, None: from now on. `Untrusted` if the books tell a payment that no receipt
     proves. What they tell once more, or from before that place, is passed over: each payment is given once."""
-    path = stream_path(account) + ("?receipts=true" if receipts else "")
+    query = {"receipts": "true" if receipts else "", "min_height": min_height}
+    text = urlencode({name: value for name, value in query.items() if value})
+    path = stream_path(account) + (f"?{text}" if text else "")
     last = (-1, -1) if after is None else place_from(after)
     async with aclosing(listening.lines(path, after)) as lines:
         async for line in lines:
-            if int(line.moved_minor) <= 0 or asset not in (None, line.asset):
+            entry = entry_of(line)
+            if entry.status in STATUSES and not _is_wanted(entry, asset):
                 continue
-            entry = proven(checker, account, line) if receipts else entry_of(line)
-            if (place := place_from(entry.place)) > last:
+            if receipts:
+                entry = proven(checker, account, line)
+            if entry.status not in STATUSES:
+                log.warning("skipped entry %s: upgrade tallystick to read it", entry.place)
+            elif _is_wanted(entry, asset) and (place := place_from(entry.place)) > last:
                 last = place
                 yield entry
+
+
+def _is_wanted(entry: Entry, asset: str | None) -> bool:
+    return entry.received and asset in (None, entry.asset)

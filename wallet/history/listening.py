@@ -7,13 +7,14 @@ Not here: whether an event is true (`incoming`).
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from tallystick.wallet.answers import problem_of, read_json
 from tallystick.wallet.endpoints import HttpAnswer, Patience
 from tallystick.wallet.errors import BadFile, NotTaken, Unreachable, Untrusted
 from tallystick.wallet.history.asking import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import LineAnswer
+from tallystick.wallet.history.lines import decode_line
 from tallystick.wallet.history.opening import opened
 from tallystick.wallet.network_file import EndpointEntry
 from tallystick.wallet.tls import Credentials
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 EVENT_BYTES_MAX: Final = 4 * 1024 * 1024
 """One event; with its receipt it has some kilobytes."""
+LINE_EVENTS: Final = ("", "message")
+"""Types of the events that carry a history line. Other types only count as a sign of life."""
 
 
 class Listening:
@@ -76,8 +79,11 @@ class Listening:
                 if name == "end":
                     self._why = problem_of(HttpAnswer(entry.name, 503, "", data)).sentence
                     return
-                answer = HttpAnswer(entry.name, 200, "application/json", data)
-                yield read_json(answer, LineAnswer) if data else None
+                if data and name in LINE_EVENTS:
+                    answer = HttpAnswer(entry.name, 200, "application/json", data)
+                    yield decode_line(read_json(answer, dict[str, Any]))
+                else:
+                    yield None
                 self.place = place or self.place
 
 

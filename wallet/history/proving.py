@@ -4,21 +4,25 @@ Decided here: an app gets the receipt's place, time, accounts, amount, asset, id
 receipt holds stays the books' word: the balance afterwards, the other bank's name, and what the payer's bank has noted.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.proofs.naming import named_by, refunded
+from tallystick.network.proofs.outcomes import ended_later
+from tallystick.network.proofs.receipts import Cause
 from tallystick.network.proofs.statement_file import contents_of
 from tallystick.network.wire.faults import present
 from tallystick.network.wire.periods import days_of, midnight_ms
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Issue, Transaction
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import BadFile, Denied, Untrusted
-from tallystick.wallet.history.entries import Entry, LineAnswer, entry_of
+from tallystick.wallet.history.entries import OPEN, STATUSES, UNKNOWN, Entry, LineAnswer, entry_of
 from tallystick.wallet.inputs import refusing
 
 if TYPE_CHECKING:
@@ -27,26 +31,66 @@ if TYPE_CHECKING:
     from tallystick.wallet.checking import Checker
     from tallystick.wallet.core.outcomes import ReceiptOutcome
 
+_CAUSES: Final = frozenset(
+    {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
+)
+"""The causes of outcomes whose effect on balances this release knows."""
+
 
 def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
-    """The account's line with its receipt. `Denied` if it has none, `Untrusted` if the receipt proves something else."""
+    """Verify a line of the account's history against its receipt.
+
+    Returns:
+        The entry with its receipt. An entry of a later release that cannot be verified gets the
+        status `unknown`, no receipt, and moves no money. The line that begins a hold stays
+        unverified if its receipt is withheld from the token; it claims no final outcome.
+
+    Raises:
+        Denied: The line has no receipt.
+        Untrusted: The receipt is not genuine, or contradicts the line.
+    """
+    if line.status not in STATUSES:
+        return _from_receipt_alone(checker, account, line)
+    if line.receipt is None and line.status in OPEN and int(line.moved_minor) <= 0:
+        return entry_of(line)
     if line.receipt is None:
         raise Denied(
-            "The books show this token no receipts.",
+            "The books service returned no receipt for this token.",
             RejectReason.FORBIDDEN,
-            hint="A token that is bound to single accounts gets payments without: receipts=False.",
+            hint="A token bound to accounts gets receipts from protocol level 2 on: "
+            "upgrade the network, or pass receipts=False.",
         )
     outcome = checker.receipt_of_place("the books", line.receipt)
-    told = entry_of(line, outcome.receipt)
+    receipt = present(outcome.receipt, "a proven line without its receipt")
+    told = entry_of(line, receipt)
+    if later_kind(receipt.transaction) is not None:
+        return _unknown(told)
     true = _as_proven(told, outcome, account)
-    if true != told:
-        wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
-        raise Untrusted(
-            f"the books told a payment that its receipt does not prove: {', '.join(wrong) or 'another one'}"
-        )
-    return _named(
-        true, decode(present(outcome.receipt, "a proven line without its receipt").transaction)
+    if true == told:
+        return _named(true, decode(receipt.transaction))
+    if receipt.outcome.cause not in _CAUSES:
+        return _unknown(told)
+    wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
+    raise Untrusted(
+        f"the books told a payment that its receipt does not prove: {', '.join(wrong) or 'another one'}"
     )
+
+
+def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+    """Return the payment that the receipt of an unrecognised line proves, else an unknown entry."""
+    told = entry_of(line)
+    with suppress(Untrusted):
+        outcome = checker.receipt_of_place("the books", line.receipt)
+        receipt = present(outcome.receipt, "a proven line without its receipt")
+        true = _as_proven(replace(told, receipt=receipt), outcome, account)
+        if true.place == told.place and receipt.outcome.cause in _CAUSES:
+            return _named(true, decode(receipt.transaction))
+    return _unknown(told)
+
+
+def _unknown(entry: Entry) -> Entry:
+    """Return the entry without the fields that could make it look like a verified payment."""
+    return replace(entry, status=UNKNOWN, moved=Decimal(0), request=b"", refunds="", receipt=None)
 
 
 def _named(entry: Entry, signed: Transaction) -> Entry:
@@ -84,10 +128,15 @@ def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> 
     receipt, payment = outcome.receipt, outcome.payment
     if receipt is None or payment is None or account not in (payment.payer, payment.payee):
         raise Untrusted("the books told another account's payment")
-    came, settled = payment.payee == account, isinstance(outcome, Settled)
+    settled = isinstance(outcome, Settled)
+    came = settled and payment.payee == account
+    if not came and payment.payer != account:
+        raise Untrusted("the books told another account's payment")
     issued = isinstance(decode(receipt.transaction), Issue)
     other = payment.payer if came else payment.payee
-    moved = payment.amount if came else -payment.amount
+    reason = None if isinstance(outcome, Settled) else outcome.reason
+    # An asset that does not exist has no decimal places to compare amounts by.
+    amount = told.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
     place = receipt.outcome
     return replace(
         told,
@@ -96,13 +145,31 @@ def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> 
         account=account,
         counterparty=None if came and issued else other,
         asset=payment.asset,
-        amount=payment.amount,
-        moved=moved if settled else abs(0 * moved),
+        amount=amount,
+        moved=amount if came else _payers_change(outcome, ended_later(place), amount),
         status=_status(outcome),
-        reason="" if isinstance(outcome, Settled) else outcome.reason.code,
+        reason=_reason(reason, told),
         advice="" if settled else told.advice,
         id=payment.id,
     )
+
+
+def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
+    """Return the change of the payer's balance.
+
+    A hold reserves the amount at once. Its release changes nothing more, and any other end returns
+    the amount.
+    """
+    if isinstance(outcome, Settled | Interim):
+        return 0 * amount if was_held else -amount
+    return amount if was_held else 0 * amount
+
+
+def _reason(reason: RejectReason | None, told: Entry) -> str:
+    """Return the receipt's reason code, unless it is hidden from the token or has no name here."""
+    if reason is None:
+        return ""
+    return reason.code if told.reason and reason.number in BY_NUMBER else told.reason
 
 
 def _status(outcome: "ReceiptOutcome") -> str:
