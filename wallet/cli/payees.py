@@ -149,6 +149,12 @@ def import_(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Say what would come of it, and change nothing.")
     ] = False,
+    encoding: Annotated[
+        str,
+        typer.Option(
+            "--encoding", help="Encoding of a text file that is not Unicode, such as windows-1250."
+        ),
+    ] = "",
     reader: Reader,
     json: Json = False,
 ) -> None:
@@ -157,8 +163,10 @@ def import_(
     from tallystick.wallet.core.tables import FILE_BYTES_MAX
 
     with telling(json):
-        payees = parse_payees(read_bounded(file, FILE_BYTES_MAX))
+        payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
         _stop_at(file, payees.faults, json)
+        for warning in payees.warnings:
+            typer.secho(harmless(f"{file}: {warning}"), fg="yellow", err=True)
         if payees.others and not json:
             typer.secho(f"passed over: {harmless(', '.join(payees.others))}", fg="yellow", err=True)
         if not payees.lines:

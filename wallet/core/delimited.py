@@ -13,6 +13,7 @@ from typing import Final
 
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
+from tallystick.wallet.core.code_pages import WESTERN
 from tallystick.wallet.core.rows import Row
 
 SEPARATORS: Final = (",", ";", "\t", "|")
@@ -43,6 +44,8 @@ class TextTable:
     """Index of the line with which the table begins."""
     name: str = ""
     is_grid: bool = False
+    is_encoding_assumed: bool = False
+    """True if the file is not Unicode and was read as Windows-1252 because no encoding was named."""
 
     @property
     def shows_points(self) -> bool:
@@ -51,8 +54,8 @@ class TextTable:
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
         """Yield the rows: see `Table`. A quote that is not closed makes only its own line a fault, unless the
-        following lines close it in a cell that may hold line breaks. Otherwise one forgotten quote would hide all
-        payments up to the next one."""
+        following lines close it. A cell of `one_line` must not enclose a separator then. Otherwise
+        one forgotten quote would hide all payments up to the next one."""
         place = self.first
         while place < len(self.lines):
             line = self.lines[place]
@@ -66,7 +69,9 @@ class TextTable:
                 row = Row(number, next(self._cells([line])))
             except csv.Error as error:
                 joined, more = self._joined(number, one_line)
-                row = joined or Row(number, (), fault=f"not CSV: {error}")
+                row = joined or Row(
+                    number, (), fault=f"not CSV: {error}; check the quotes in this line"
+                )
                 place += more
             if not row.is_blank:
                 yield row
@@ -86,7 +91,8 @@ class TextTable:
             cells = next(self._cells(following()))
         except csv.Error:
             return None, 0
-        if any("\n" in cell for place, cell in enumerate(cells) if place in one_line):
+        protected = (cell for place, cell in enumerate(cells) if place in one_line)
+        if any("\n" in cell and self.separator in cell for cell in protected):
             return None, 0
         return Row(number, cells), read - 1
 
@@ -94,9 +100,16 @@ class TextTable:
         return csv.reader(lines, delimiter=self.separator, skipinitialspace=True, strict=True)
 
 
-def text_tables(content: bytes) -> list[TextTable]:
-    """Return the file read once with each possible separator. Raises `Refused` if it has too many lines."""
-    text = _decoded(content)
+def text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
+    """Return the file read once with each possible separator.
+
+    `encoding` applies if the file is neither UTF-8 nor UTF-16; the default is Windows-1252. Raises
+    `Refused` if the file has too many lines, or is not valid in the named encoding.
+    """
+    text = _unicode_text(content)
+    is_assumed = text is None and not encoding
+    if text is None:
+        text = _decoded(content, encoding) if encoding else content.decode(WESTERN, "replace")
     if text.count("\n") + text.count("\r") > 2 * LINES_MAX:
         raise _too_long()
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
@@ -105,17 +118,27 @@ def text_tables(content: bytes) -> list[TextTable]:
     declared = lines[0].strip().strip('"')
     if declared[:4].lower() == "sep=":  # for Excel, which does not show this line
         separator = lines[0].lstrip(' "')[4:5] or ","
-        return [TextTable(lines, separator, first=1)]
-    return [TextTable(lines, separator) for separator in SEPARATORS]
+        return [TextTable(lines, separator, first=1, is_encoding_assumed=is_assumed)]
+    return [TextTable(lines, each, is_encoding_assumed=is_assumed) for each in SEPARATORS]
 
 
 def _too_long() -> Refused:
     return Refused(RejectReason.BAD_FIELD, f"the file has more than {LINES_MAX} lines: split it")
 
 
-def _decoded(content: bytes) -> str:
-    """Return the file's text. Everything that matters in a payment file is ASCII, so a file without a mark that is
-    not UTF-8 may be read as Windows-1252: at worst a note that nobody reads looks odd."""
+def _decoded(content: bytes, encoding: str) -> str:
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        message = f"line {line} is not valid {encoding}: name another encoding"
+    except (LookupError, ValueError):
+        message = f"unknown encoding {encoding!r}: use a name such as windows-1250 or iso-8859-2"
+    raise Refused(RejectReason.BAD_FIELD, message)
+
+
+def _unicode_text(content: bytes) -> str | None:
+    """Return the text of a UTF-8 or UTF-16 file; None for any other file."""
     for mark, encoding in _MARKS.items():
         if content.startswith(mark):
             return content.decode(encoding, errors="replace")
@@ -125,4 +148,4 @@ def _decoded(content: bytes) -> str:
     try:
         return content.decode("utf-8")
     except UnicodeDecodeError:
-        return content.decode("cp1252", errors="replace")
+        return None

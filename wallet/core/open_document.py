@@ -39,6 +39,11 @@ _ASIDE: Final = (
 _WRITTEN: Final = re.compile(r"([^\d]*?)(-?\d(?:[\d.,\s'’]*\d)?)([^\d]*)")
 
 
+_StyleKey = tuple[str, str]
+"""A style's family and name. The default style of a family has an empty name."""
+_CELL_FAMILY: Final = "table-cell"
+
+
 @dataclass(slots=True)
 class _Style:
     parent: str = ""
@@ -53,12 +58,13 @@ class _Cell:
     texts: list[str] = field(default_factory=list)
     paragraphs: int = 0
     struck: bool = False
+    """True if a paragraph or a span in the cell is struck out."""
 
 
 class _Sheets:
     """Hears of the document, and collects the rows of one sheet, or the names of all."""
 
-    def __init__(self, wanted: int = -1, styles: dict[str, _Style] | None = None) -> None:
+    def __init__(self, wanted: int = -1, styles: dict[_StyleKey, _Style] | None = None) -> None:
         self.styles = {} if styles is None else styles
         self.names: list[tuple[str, str]] = []
         """Each sheet's name and style."""
@@ -72,13 +78,15 @@ class _Sheets:
         self._cell: _Cell | None = None
         self._column = 0
         self._hidden: set[int] = set()
-        self._columns = 0
+        self._column_styles: list[str] = []
+        """The default cell style of each column that is read."""
 
     def start(self, name: str, said: Mapping[str, str]) -> None:
         if name in _ASIDE or self._aside:
             self._aside += 1
-        elif name == "style":
-            self._style = self.styles[said.get("name", "")] = _Style(said.get("parent-style-name", ""))  # fmt: skip
+        elif name in ("style", "default-style"):
+            self._style = _Style(said.get("parent-style-name", ""))
+            self.styles[said.get("family", ""), said.get("name", "")] = self._style
         elif name == "text-properties" and "text-line-through-style" in said:
             self._style.struck = said["text-line-through-style"] != "none"
         elif name == "table-properties" and said.get("display") == "false":
@@ -88,14 +96,15 @@ class _Sheets:
         elif len(self.names) - 1 != self._wanted:
             return
         elif name == "table-column":
-            count = min(_count(said, "number-columns-repeated"), COLUMNS_MAX)
+            first = len(self._column_styles)
+            count = min(_count(said, "number-columns-repeated"), COLUMNS_MAX - first)
             if said.get("visibility") in _HIDDEN:
-                self._hidden |= set(range(self._columns, self._columns + count))
-            self._columns += count
+                self._hidden |= set(range(first, first + count))
+            self._column_styles += [said.get("default-cell-style-name", "")] * count
         elif name == "table-row":
             self._row, self._cells, self._column = said, [], 0
         elif name in ("table-cell", "covered-table-cell"):
-            self._cell = _Cell(said, struck=self._is_struck(said))
+            self._cell = _Cell(said)
         elif self._cell is not None:
             self._in_cell(self._cell, name, said)
 
@@ -103,12 +112,13 @@ class _Sheets:
         if name == "p":
             cell.texts += ["\n"] * (cell.paragraphs > 0)
             cell.paragraphs += 1
+            cell.struck = cell.struck or self._is_struck("paragraph", said.get("style-name", ""))
         elif name == "s":
             cell.texts.append(" " * min(_count(said, "c"), 1_000))
         elif name in ("tab", "line-break"):
             cell.texts.append("\t" if name == "tab" else "\n")
         elif name == "span":
-            cell.struck = cell.struck or self._is_struck(said)
+            cell.struck = cell.struck or self._is_struck("text", said.get("style-name", ""))
 
     def text(self, text: str) -> None:
         if self._cell is not None and not self._aside and self._cell.paragraphs:
@@ -117,6 +127,8 @@ class _Sheets:
     def end(self, name: str) -> None:
         if self._aside:
             self._aside -= 1
+        elif name in ("style", "default-style"):
+            self._style = _Style()  # number styles and list styles have text properties, too
         elif len(self.names) - 1 != self._wanted:
             return
         elif name in ("table-cell", "covered-table-cell") and self._cell is not None:
@@ -140,19 +152,28 @@ class _Sheets:
             if number is not None:
                 numbers[place] = number
         hidden, hidden_cells = self._row.get("visibility") in _HIDDEN, frozenset(self._hidden)
-        struck = frozenset(place for place, cell in self._cells if cell.struck and texts[place])
+        struck = frozenset(
+            place
+            for place, cell in self._cells
+            if texts[place]
+            and (cell.struck or self._is_struck(_CELL_FAMILY, self._cell_style(cell, place)))
+        )
         if any(map(str.strip, texts)):
             for number_ in range(self._number + 1, min(self._number + count, ROWS_MAX) + 1):
                 row = Row(number_, texts, kinds, "", hidden, hidden_cells, numbers, struck)
                 self.rows.append(row)
         self._number += count
 
-    def _is_struck(self, said: Mapping[str, str]) -> bool:
-        name = said.get("style-name", "")
+    def _cell_style(self, cell: _Cell, column: int) -> str:
+        """Return the name of the cell's own style, else its row's default, else its column's."""
+        of_column = self._column_styles[column] if column < len(self._column_styles) else ""
+        return cell.said.get("style-name") or self._row.get("default-cell-style-name") or of_column
+
+    def _is_struck(self, family: str, name: str) -> bool:
         for _ in range(20):  # a style has a few ancestors
-            style = self.styles.get(name, _Style())
-            if style.struck is not None:
-                return style.struck
+            style = self.styles.get((family, name), _Style())
+            if style.struck is not None or not name:
+                return bool(style.struck)
             name = style.parent
         return False
 
@@ -164,7 +185,7 @@ class OpenSheet:
     packed: ZipFile
     place: int
     name: str
-    styles: dict[str, _Style]
+    styles: dict[_StyleKey, _Style]
     shows_points: bool = False
     is_grid: bool = True
 
@@ -200,7 +221,7 @@ def open_sheets(packed: ZipFile) -> list[OpenSheet]:
     return [
         OpenSheet(packed, place, name, said.styles)
         for place, (name, style) in enumerate(said.names)
-        if said.styles.get(style, _Style()).is_shown
+        if said.styles.get(("table", style), _Style()).is_shown
     ]
 
 

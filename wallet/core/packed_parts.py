@@ -5,10 +5,12 @@ Document type declarations are refused, so entities cannot expand.
 
 import zlib
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 from io import BytesIO
 from typing import Final, Protocol
+from urllib.parse import unquote
 from xml.parsers.expat import ExpatError, ParserCreate
-from zipfile import BadZipFile, ZipFile
+from zipfile import BadZipFile, ZipFile, ZipInfo
 
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
@@ -38,9 +40,32 @@ class Hearer(Protocol):
     def end(self, name: str) -> None: ...
 
 
+class _Package(ZipFile):
+    """A zip file whose part names are compared as ECMA-376 part 2 requires: ignoring case.
+
+    Percent-encoding, backslashes and a leading slash, which some writers use, are ignored as well.
+    """
+
+    def getinfo(self, name: str) -> ZipInfo:
+        """Return the part. Raises `KeyError` if there is none, `ValueError` if there are several."""
+        (part,) = self._parts[_normalized(name)]
+        return part
+
+    @cached_property
+    def _parts(self) -> dict[str, list[ZipInfo]]:
+        parts: dict[str, list[ZipInfo]] = {}
+        for part in self.infolist():
+            parts.setdefault(_normalized(part.filename), []).append(part)
+        return parts
+
+
+def _normalized(name: str) -> str:
+    return unquote(name).replace("\\", "/").lstrip("/").lower()
+
+
 def opened(content: bytes) -> ZipFile:
     """Return the zip file. Raises `Refused` if it unpacks to too much, and one of `BROKEN` if it is none."""
-    packed = ZipFile(BytesIO(content))
+    packed = _Package(BytesIO(content))
     # No part can unpack to more than the size given here: zipfile stops there.
     if sum(each.file_size for each in packed.infolist()) > UNPACKED_BYTES_MAX:
         raise refused(f"the workbook unpacks to more than {UNPACKED_BYTES_MAX} bytes: split it")
@@ -94,13 +119,18 @@ def read(packed: ZipFile, part: str, hearer: Hearer) -> Iterator[None]:
 
 
 class _Ended:
-    """Collects elements when they end."""
+    """Collects elements when they end, except those inside an extension list (`extLst`).
+
+    Extensions reuse the names of standard elements in other namespaces, as `x15:workbookPr` does.
+    """
 
     def __init__(self) -> None:
         self._opened: list[tuple[Mapping[str, str], list[str]]] = []
         self.ended: list[tuple[str, Mapping[str, str], str]] = []
+        self._extension_lists = 0
 
-    def start(self, _: str, said: Mapping[str, str]) -> None:
+    def start(self, name: str, said: Mapping[str, str]) -> None:
+        self._extension_lists += name == "extLst"
         self._opened.append((said, []))
 
     def text(self, text: str) -> None:
@@ -108,7 +138,9 @@ class _Ended:
 
     def end(self, name: str) -> None:
         said, texts = self._opened.pop()
-        self.ended.append((name, said, "".join(texts)))
+        if not self._extension_lists:
+            self.ended.append((name, said, "".join(texts)))
+        self._extension_lists -= name == "extLst"
 
 
 def elements(packed: ZipFile, part: str) -> Iterator[tuple[str, Mapping[str, str], str]]:

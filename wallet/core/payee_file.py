@@ -6,13 +6,15 @@ has changed. Not here: whether an IBAN is right and an account exists, which the
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
 from tallystick.network.wire.faults import Refused
+from tallystick.wallet.core.code_pages import WESTERN, is_garbled, other_readings
 from tallystick.wallet.core.columns import TITLE_ROWS_MAX, Fault
+from tallystick.wallet.core.delimited import TextTable
 from tallystick.wallet.core.rows import Kind, Row, Table, bare
 from tallystick.wallet.core.tables import tables_in
 
@@ -32,6 +34,8 @@ _WORDS: Final[Mapping[str, str]] = MappingProxyType(
 )
 _FIELD_OF: Final = {word: name for name, words in _WORDS.items() for word in words.split()}
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
+_ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
+_NAME_ENCODING: Final = "name the file's encoding (--encoding), or save it as UTF-8"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +58,8 @@ class PayeeFile:
     others: tuple[str, ...] = ()
     """Names of columns that are passed over."""
     in_sheet: bool = False
+    warnings: tuple[str, ...] = ()
+    """Assumptions that the user should check."""
 
     def fault(self, line: int, name: str, sentence: str) -> Fault:
         """A fault of a line's cell, in the column of a field."""
@@ -61,10 +67,14 @@ class PayeeFile:
         return Fault(line, name if place else "", place, sentence, self.in_sheet)
 
 
-def parse_payees(content: bytes) -> PayeeFile:
-    """Read a text file or a workbook. Never raises because of its content."""
+def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
+    """Read a text file or a workbook. Never raises because of its content.
+
+    `encoding` is that of a text file that is not Unicode. Without it such a file is read as
+    Windows-1252, with a warning; a name that is implausible in that encoding is a fault.
+    """
     try:
-        tables = tables_in(content)
+        tables = tables_in(content, encoding)
         found = [(table, header) for table in tables if (header := _header(table))]
     except Refused as refused:
         return PayeeFile(faults=(Fault(0, "", 0, refused.detail),))
@@ -77,9 +87,31 @@ def parse_payees(content: bytes) -> PayeeFile:
         return PayeeFile(faults=(Fault(0, "", 0, sentence),))
     table, header = found[0]
     try:
-        return _read(table, header)
+        file = _read(table, header)
     except Refused as refused:
         return PayeeFile(faults=(Fault(0, "", 0, refused.detail),))
+    is_assumed = isinstance(table, TextTable) and table.is_encoding_assumed
+    return _with_encoding_checked(file) if is_assumed else file
+
+
+def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
+    """Add a fault for the first name that contradicts Windows-1252, or else a warning."""
+    names = {line.line: line.texts["name"] for line in file.lines}
+    for line, name in names.items():
+        if is_garbled(name):
+            message = (
+                f"the file is not UTF-8, and this name reads {name!r} in {WESTERN},"
+                f" {other_readings(name)}: {_NAME_ENCODING}"
+            )
+            return replace(file, lines=(), faults=(file.fault(line, "name", message), *file.faults))
+    examples = [repr(name) for name in names.values() if not name.isascii()][:3]
+    if not examples:
+        return file
+    warning = (
+        f"the file is not UTF-8 and was read as {WESTERN}, with names such as"
+        f" {', '.join(examples)}. If they are wrong, {_NAME_ENCODING}"
+    )
+    return replace(file, warnings=(warning,))
 
 
 def _header(table: Table) -> Row | None:
@@ -108,7 +140,7 @@ def _read(table: Table, header: Row) -> PayeeFile:
     file = PayeeFile(places=places, others=others, in_sheet=table.is_grid)
     lines: list[PayeeLine] = []
     faults: list[Fault] = []
-    for row in table.rows(frozenset(places.values())):
+    for row in table.rows(frozenset(places.values()) - {places["name"]}):
         if row.number <= header.number:
             continue
         if len(lines) + len(faults) >= PAYEES_MAX:
@@ -130,10 +162,8 @@ def _read(table: Table, header: Row) -> PayeeFile:
 
 def _texts(row: Row, places: Mapping[str, int]) -> dict[str, str]:
     found = {name: places.get(name, len(row.cells)) for name in FIELDS}
-    return {
-        name: bare(row.cells[place]) if place < len(row.cells) else ""
-        for name, place in found.items()
-    }
+    cells = [" ".join(bare(cell).split()) if "\n" in cell else bare(cell) for cell in row.cells]
+    return {name: cells[place] if place < len(cells) else "" for name, place in found.items()}
 
 
 def _row_fault(row: Row, places: Mapping[str, int], width: int, *, is_grid: bool) -> str:
@@ -156,6 +186,8 @@ def _cell_fault(row: Row, place: int) -> str:
     kind = row.kinds.get(place)
     if kind is Kind.FORMULA:
         return f"the formula {text!r} has no sure result in the file: open it in a spreadsheet and save it"
+    if "\n" in text and _ACCOUNT.search(text):
+        return "the cell spans several lines and contains an account: check for a missing quote"
     if _SHORTENED.fullmatch(text):
         return f"a spreadsheet has shortened this to {text!r}, and its digits are lost: {as_text}"
     if kind in (Kind.DATE, Kind.FORMATTED):

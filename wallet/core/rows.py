@@ -90,8 +90,8 @@ class Table(Protocol):
         ...
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield all rows that are not blank, from the first. `one_line` holds positions of cells that never contain
-        a line break."""
+        """Yield all rows that are not blank, from the first. `one_line` holds positions of cells in which
+        a line break together with a separator indicates a missing quote."""
         ...
 
 

@@ -42,15 +42,18 @@ def chosen_table(content: bytes, sheet: str = "") -> tuple[Table, Header]:
     return chosen
 
 
-def tables_in(content: bytes) -> Sequence[Table]:
-    """Return every visible sheet of a workbook, or a text file read in each way in which it can be. Raises `Refused` for what is neither."""
+def tables_in(content: bytes, encoding: str = "") -> Sequence[Table]:
+    """Return every visible sheet of a workbook, or a text file read in each way in which it can be. Raises `Refused` for what is neither.
+
+    `encoding` is that of a text file that is not Unicode.
+    """
     if len(content) > FILE_BYTES_MAX:
         raise _refused(f"the file is larger than {FILE_BYTES_MAX} bytes: split it")
     if content.startswith(OLD_OR_LOCKED):
         raise _refused(
             "an old workbook (.xls), or one with a password: save it as .xlsx without a password, or as CSV"
         )
-    return _sheets(content) if content.startswith(ZIP) else text_tables(content)
+    return _sheets(content) if content.startswith(ZIP) else text_tables(content, encoding)
 
 
 def _sheets(content: bytes) -> Sequence[Table]:

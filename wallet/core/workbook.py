@@ -194,6 +194,8 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
     is_struck = False
     number = place = 0
     hidden: frozenset[int] = frozenset()
+    struck_columns: set[int] = set()
+    unstyled: set[int] = set()
     for name, said, text in elements(book.packed, part):
         if name in ("v", "t"):
             pieces.append(text)
@@ -216,6 +218,8 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
                     numbers[place - 1] = cell.number
                 if cell.struck or is_struck:
                     struck.add(place - 1)
+                if "s" not in said:
+                    unstyled.add(place - 1)
             pieces.clear()
             formula, is_struck = "", False
         elif name == "row":
@@ -223,10 +227,29 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
             width = max(cells, default=-1) + 1
             texts = [cells.get(each, "") for each in range(width)]
             is_hidden = said.get("hidden") in _TRUE
+            # LibreOffice shows a cell without a style in the style of its row or column, and Excel
+            # does not. A cell that either of them strikes out must not be paid.
+            is_row_struck = said.get("customFormat") in _TRUE and _style_at(book, said, "s").struck
+            struck |= unstyled if is_row_struck else unstyled & struck_columns
+            unstyled.clear()
             yield Row(number, texts, kinds, "", is_hidden, hidden, numbers, frozenset(struck))
             cells, kinds, numbers, struck, place = {}, {}, {}, set(), 0
-        elif name == "col" and said.get("hidden") in _TRUE:  # these come before the rows
-            hidden |= set(range(max(int(said["min"]), 1) - 1, min(int(said["max"]), COLUMNS_MAX)))
+        elif name == "col":  # these come before the rows
+            if said.get("hidden") in _TRUE:
+                hidden |= _columns(said)
+            if "style" in said and _style_at(book, said, "style").struck:
+                struck_columns |= _columns(said)
+
+
+def _columns(col: Mapping[str, str]) -> set[int]:
+    """Return the positions, counted from 0, that a `col` element describes."""
+    return set(range(max(int(col["min"]), 1) - 1, min(int(col["max"]), COLUMNS_MAX)))
+
+
+def _style_at(book: _Book, attributes: Mapping[str, str], name: str) -> _Style:
+    """Return the style to which the attribute `name` refers."""
+    number = int(attributes.get(name, 0))
+    return book.styles[number] if number < len(book.styles) else _Style()
 
 
 def _place(reference: str) -> int:
@@ -250,8 +273,7 @@ class _Cell:
 
 
 def _cell(book: _Book, said: Mapping[str, str], value: str) -> _Cell:
-    number = int(said.get("s", 0))
-    style = book.styles[number] if number < len(book.styles) else _Style()
+    style = _style_at(book, said, "s")
     match said.get("t", "n"):
         case "s" if value:
             struck = style.struck or int(value) in book.struck_texts

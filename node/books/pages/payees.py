@@ -55,7 +55,7 @@ async def take_file(visit: Visit) -> web.StreamResponse:
     said = await form_said(visit)
     file = (await visit.request.post()).get("file")
     content = file.file.read() if isinstance(file, web.FileField) else b""
-    payees = parse_payees(content)
+    payees = parse_payees(content, said.get("encoding", ""))
     faults = [str(fault) for fault in payees.faults]
     done = Added()
     if not faults and payees.lines:
@@ -67,7 +67,7 @@ async def take_file(visit: Visit) -> web.StreamResponse:
         ]
     elif not faults:
         faults = ["there are no payees below the line that names the columns"]
-    return await _page(visit, faults=faults, done=done)
+    return await _page(visit, faults=faults, done=done, warnings=payees.warnings)
 
 
 async def remove(visit: Visit) -> web.StreamResponse:
@@ -104,6 +104,7 @@ async def _page(
     faults: Sequence[str] = (),
     done: Added | None = None,
     removed: bool = False,
+    warnings: Sequence[str] = (),
 ) -> web.Response:
     """`found`: only these are shown, since somebody looked for `text`."""
     ended, before = visit.field("ended") == "yes", visit.field("before")
@@ -124,5 +125,6 @@ async def _page(
         faults_more=max(0, len(faults) - FAULTS_SHOWN),
         done=done,
         removed=removed,
+        warnings=warnings,
         may_change=bool(visit.identity.token),
     )

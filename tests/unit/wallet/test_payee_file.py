@@ -63,3 +63,91 @@ def test_a_file_has_so_many_payees():
     assert parse_payees(f"name,account\n{rows}".encode()).faults == ()
     (fault,) = parse_payees(f"name,account\n{rows}Acme,{ONE}\n".encode()).faults
     assert "more than 10000 payees" in str(fault)
+
+
+def file_of(name: str, encoding: str = "utf-8") -> bytes:
+    return f'name,account\r\n"{name}",{ONE}\r\nAcme,{OTHER}\r\n'.encode(encoding)
+
+
+def names_in(content: bytes, encoding: str = "") -> list[str]:
+    file = parse_payees(content, encoding)
+    assert file.faults == ()
+    return [line.texts["name"] for line in file.lines]
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding"),
+    [
+        ("Łukasz Wałęsa", "windows-1250"),
+        ("Jiří Dvořák", "windows-1250"),
+        ("Černý", "windows-1250"),
+        ("Šťastný", "windows-1250"),
+        ("Иван Петров", "windows-1251"),
+        ("ИП Li", "windows-1251"),
+        ("Παπαδόπουλος", "windows-1253"),
+        ("山田商店", "shift_jis"),
+    ],
+)
+def test_another_code_page_is_refused_until_it_is_named(name, encoding):
+    content = file_of(name, encoding)
+    file = parse_payees(content)
+    (fault,) = file.faults
+    assert (file.lines, fault.line, fault.column) == ((), 2, "name")
+    assert "--encoding" in str(fault)
+    assert names_in(content, encoding) == [name, "Acme"]
+    assert parse_payees(content, encoding).warnings == ()
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Hélène Cœur",
+        "Søren Ærø",
+        "João Conceição",
+        "Mª Muñoz",
+        "Þórður",
+        "L’Œuf ®",
+        "Größe à la Åsa",
+    ],
+)
+def test_windows_1252_is_assumed_with_a_warning(name):
+    content = file_of(name, "cp1252")
+    assert names_in(content) == [name, "Acme"]
+    (warning,) = parse_payees(content).warnings
+    assert "read as windows-1252" in warning
+    assert repr(name) in warning
+
+
+def test_a_unicode_file_needs_no_encoding_and_ignores_one():
+    assert parse_payees(file_of("Dvořák")).warnings == ()
+    assert names_in(file_of("Dvořák"), "windows-1251") == ["Dvořák", "Acme"]
+
+
+@pytest.mark.parametrize(
+    ("encoding", "message"),
+    [
+        ("klingon", "unknown encoding"),
+        ("hex", "unknown encoding"),
+        ("utf-8", "line 2 is not valid"),
+    ],
+)
+def test_a_wrong_encoding_is_named(encoding, message):
+    (fault,) = parse_payees(file_of("Dvořák", "cp1250"), encoding).faults
+    assert message in str(fault)
+
+
+@pytest.mark.parametrize("name", ["Acme, Inc.\r\nBerlin", "Acme, Inc. \nBerlin\n"])
+def test_a_quoted_line_break_in_a_name_is_a_space(name):
+    assert names_in(file_of(name)) == ["Acme, Inc. Berlin", "Acme"]
+
+
+def test_a_header_and_an_iban_may_contain_a_quoted_line_break():
+    content = f'name,"Ledger\naccount",iban\nAcme,{ONE},"{IBAN}\n"\n'.encode()
+    file = parse_payees(content)
+    assert (file.faults, [line.texts["iban"] for line in file.lines]) == ((), [IBAN])
+
+
+def test_stray_quotes_do_not_merge_two_payees():
+    file = parse_payees(f'name,account\n"Acme,{ONE}\nBolt",{OTHER}\n'.encode())
+    assert file.lines == ()
+    assert "missing quote" in str(file.faults[0])

@@ -107,6 +107,17 @@ def test_an_id_twice_is_a_fault_of_the_second_line() -> None:
     ]
 
 
+def test_a_quoted_cell_may_end_with_a_line_break() -> None:
+    file = read('"INV-1\n"' + GOOD.removeprefix("INV-1"))
+    assert (file.faults, [line.id_text for line in file.lines]) == ((), ["INV-1"])
+
+
+def test_two_stray_quotes_do_not_merge_two_payments() -> None:
+    file = read(f'"{GOOD}', 'INV-2"' + GOOD.removeprefix("INV-1"))
+    assert file.faults[0].line == 2
+    assert not any("\n" in line.id_text for line in file.lines)
+
+
 def test_an_open_quote_spoils_its_own_line_only() -> None:
     file = read('"a,b', GOOD)
     assert len(file.lines) == 1

@@ -1,6 +1,8 @@
 """Workbooks as offices keep them: what the sheet shows is paid, or nothing is."""
 
 from datetime import UTC, datetime, timedelta, timezone
+from io import BytesIO
+from zipfile import ZipFile
 
 import pytest
 
@@ -14,6 +16,10 @@ NETWORK = small_network()
 PAYER, CREDITOR = NETWORK.accounts[1], NETWORK.accounts[2].hex()
 HEAD = ("id", "creditor", "amount", "asset")
 BERLIN = timezone(timedelta(hours=1))
+X15 = (
+    '<extLst><ext xmlns:x15="http://schemas.microsoft.com/office/spreadsheetml/2010/11/main">'
+    '<x15:workbookPr chartTrackingRefBase="1"/></ext></extLst>'
+)
 
 
 def read(content: bytes) -> PaymentFile:
@@ -116,6 +122,7 @@ def settle_by(content: bytes) -> datetime:
         (46387, "", "2026-12-31T22:59:59.999+00:00"),
         (46387.5, "", "2026-12-31T11:00:00+00:00"),
         (44925, '<workbookPr date1904="1"/>', "2026-12-31T22:59:59.999+00:00"),
+        (44925, f'<workbookPr date1904="1"/>{X15}', "2026-12-31T22:59:59.999+00:00"),
     ],
 )
 def test_a_date_cell_is_a_day_or_a_time_of_this_computer(
@@ -173,3 +180,92 @@ def test_comments_repeated_cells_and_hidden_parts_of_such_a_sheet(
     assert "2 sheets have payments" in str(one(workbooks.open_document([HEAD, row], [HEAD, row])))
     monkeypatch.setattr(open_document, "ROWS_MAX", 1)
     assert read(workbooks.open_document([HEAD, row])).lines == ()
+
+
+def parts_of(content: bytes) -> dict[str, str]:
+    with ZipFile(BytesIO(content)) as archive:
+        return {name: archive.read(name).decode() for name in archive.namelist()}
+
+
+def edited(content: bytes, old: str, new: str) -> bytes:
+    parts = parts_of(content)
+    assert any(old in text for text in parts.values())
+    return workbooks.packed({name: text.replace(old, new) for name, text in parts.items()})
+
+
+def paid_and_struck(content: bytes) -> tuple[list[str], list[int]]:
+    file = read(content)
+    assert all("struck out" in str(fault) for fault in file.faults)
+    return [line.id_text for line in file.lines], [fault.line for fault in file.faults]
+
+
+def styled(row: tuple[str, ...], style: str) -> list[str]:
+    return [shown("", text, "string", f'table:style-name="{style}"') for text in row]
+
+
+WITHDRAWN, DUE = ("a", CREDITOR, "4", "USD"), ("b", CREDITOR, "5", "USD")
+
+
+@pytest.mark.parametrize(
+    ("columns", "rows", "is_struck"),
+    [
+        ('<table:table-column table:default-cell-style-name="heir"/>', "", True),
+        ('<table:table-column table:number-columns-repeated="3"/><table:table-column table:number-columns-repeated="1020" table:default-cell-style-name="struck"/>', "", True),
+        ('<table:table-column table:number-columns-repeated="4"/><table:table-column table:default-cell-style-name="struck"/>', "", False),
+        ("", 'table:default-cell-style-name="struck"', True),
+        ('<table:table-column table:default-cell-style-name="struck"/>', 'table:default-cell-style-name="Default"', False),
+    ],
+)  # fmt: skip
+def test_an_ods_cell_inherits_the_style_of_its_row_or_else_its_column(
+    columns: str, rows: str, is_struck: bool
+) -> None:
+    sheet = [styled(HEAD, "Default"), WITHDRAWN, styled(DUE, "Default")]
+    found = paid_and_struck(workbooks.open_document(sheet, rows=rows, columns=columns))
+    assert found == ((["b"], [2]) if is_struck else (["a", "b"], []))
+
+
+def test_an_ods_style_is_not_confused_with_one_of_another_family() -> None:
+    content = workbooks.open_document([HEAD, styled(WITHDRAWN, "struck"), DUE])
+    end = "</office:automatic-styles>"
+    other = '<style:style style:name="struck" style:family="graphic"/>'
+    assert paid_and_struck(edited(content, end, other + end)) == (["b"], [2])
+
+
+def test_the_default_cell_style_of_an_ods_is_inherited() -> None:
+    end = "</office:automatic-styles>"
+    default = (
+        '<style:default-style style:family="table-cell">'
+        '<style:text-properties style:text-line-through-style="solid"/></style:default-style>'
+    )
+    content = edited(workbooks.open_document([HEAD, WITHDRAWN]), end, default + end)
+    assert paid_and_struck(content) == ([], [2])
+
+
+@pytest.mark.parametrize(
+    ("cols", "row", "is_struck"),
+    [
+        ('<cols><col min="3" max="16384" style="1"/></cols>', "", True),
+        ('<cols><col min="5" max="5" style="1"/></cols>', "", False),
+        ("", 's="1" customFormat="1"', True),
+        ("", 's="1"', False),
+    ],
+)
+def test_an_xlsx_cell_without_a_style_inherits_that_of_its_row_or_column(
+    cols: str, row: str, is_struck: bool
+) -> None:
+    unstyled = [cell(text).replace(' s="0"', "") for text in WITHDRAWN]
+    content = workbooks.workbook([HEAD, unstyled, DUE], cols=cols, struck=[1])
+    found = paid_and_struck(edited(content, "<row ", f"<row {row} "))
+    assert found == ((["b"], [2]) if is_struck else (["a", "b"], []))
+
+
+@pytest.mark.parametrize("rename", [str.upper, str.title, lambda name: name.replace("/", "\\")])
+def test_xlsx_part_names_are_matched_in_any_spelling(rename) -> None:
+    parts = parts_of(workbooks.workbook([HEAD, DUE]))
+    assert one(workbooks.packed({rename(name): text for name, text in parts.items()})) == 500
+
+
+def test_two_xlsx_parts_with_equivalent_names_are_refused() -> None:
+    parts = parts_of(workbooks.workbook([HEAD, DUE]))
+    other = parts_of(workbooks.workbook([HEAD, WITHDRAWN]))["xl/worksheets/sheet1.xml"]
+    assert "damaged" in str(one(workbooks.packed(parts | {"xl/worksheets/Sheet1.xml": other})))

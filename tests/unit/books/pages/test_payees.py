@@ -70,6 +70,16 @@ def test_a_file_is_taken_whole_or_not_at_all(clerk, day):
     assert "0 added; 1 known already." in upload(rows).text
 
 
+def test_a_file_in_another_code_page_needs_its_encoding(clerk, day):
+    mark = clerk.open("/payees").html.partition('name="mark" value="')[2].partition('"')[0]
+    content = f"name,account\nDvořák,{day.bob.account.hex()}\n".encode("cp1250")
+    form = {"mark": mark.encode(), "file": content}
+    assert "'Dvořák' in windows-1250" in clerk.upload("/payees/file", form).text
+    assert "The directory is empty." in clerk.open("/payees").text
+    assert "1 added." in clerk.upload("/payees/file", form | {"encoding": b"windows-1250"}).text
+    assert "Dvořák" in clerk.open("/payees").text
+
+
 def test_who_may_not_pay_reads_the_directory_and_others_have_none(stage, day, clerk):
     clerk.send("/payees", **bob(day))
     reader = Visitor(stage).signed_in(stage.bank(day.alice))

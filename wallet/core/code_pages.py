@@ -1,0 +1,62 @@
+"""Detects names that were decoded as Windows-1252 but were saved in another code page.
+
+A text file in a legacy code page does not declare its encoding, and almost any bytes are valid
+Windows-1252. This module only finds evidence against Windows-1252. It never selects another
+encoding: the user must name that.
+"""
+
+import re
+from typing import Final
+
+WESTERN: Final = "windows-1252"
+_CENTRAL_EUROPEAN: Final = "windows-1250"
+_CYRILLIC: Final = "windows-1251"
+
+_ALPHABETS: Final = (
+    "àâæçéèêëîïôœùûüÿ",  # French
+    "áéíñóúüªº",  # Spanish
+    "àáâãçéêíóôõúüªº",  # Portuguese
+    "àçèéíìïòóùúü",  # Italian, Catalan
+    "åäæéöøü",  # Danish, Norwegian, Swedish, Finnish
+    "áæðéíóöúýþ",  # Icelandic
+    "äõöšüž",  # Estonian
+)
+"""Non-ASCII letters of the Western languages that use letters which Windows-1250 lacks."""
+
+_OTHER_SCRIPT: Final = re.compile(
+    r"[^\x00-\x7f]{4}|(?<![^\W\d])[À-ÿ]{2,}(?![^\W\d])|\N{REPLACEMENT CHARACTER}"
+)
+"""A long run of non-ASCII characters, a word without ASCII letters, or an undefined byte."""
+
+
+def is_garbled(text: str) -> bool:
+    """Return whether `text`, decoded as Windows-1252, is implausible in a Western language."""
+    if text.isascii():
+        return False
+    if _OTHER_SCRIPT.search(text):
+        return True
+    letters = (each if (each.isalpha() or _central(each).isalpha()) else " " for each in text)
+    return not all(map(_is_western, "".join(letters).split()))
+
+
+def other_readings(text: str) -> str:
+    """Return how the bytes of `text` read in the two other common code pages, for a message."""
+    return ", ".join(
+        f"{_decoded_as(text, encoding)!r} in {encoding}"
+        for encoding in (_CENTRAL_EUROPEAN, _CYRILLIC)
+    )
+
+
+def _is_western(word: str) -> bool:
+    if word == _central(word):
+        return True
+    letters = {each for each in word.lower() if not each.isascii()}
+    return any(letters.issubset(alphabet) for alphabet in _ALPHABETS)
+
+
+def _central(text: str) -> str:
+    return _decoded_as(text, _CENTRAL_EUROPEAN)
+
+
+def _decoded_as(text: str, encoding: str) -> str:
+    return text.encode(WESTERN, "replace").decode(encoding, "replace")
