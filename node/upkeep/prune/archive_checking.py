@@ -19,7 +19,7 @@ from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.horizon import HORIZON, Horizon, first_of
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ports import Pairs, Store
+from tallystick.node.core.ports import Store
 from tallystick.node.storage.memory import MemoryStore
 from tallystick.node.upkeep.prune.archive import Archive
 from tallystick.node.upkeep.prune.putting_back import contents_of, gaps_below, rows_back, unreadable
@@ -73,7 +73,8 @@ def check_archive(
         except OperationalError as error:
             unread[file.path] = str(error)
             continue
-        above = _standing_on(above, pairs)
+        above.write([pairs])
+        above = _bottom_of(above)
         sound.add(file.path)
         progress("archive", top - file.first, top)
     first = first_of(above)
@@ -83,22 +84,14 @@ def check_archive(
 
 
 def _bottom_of(ledger: Store) -> MemoryStore:
-    """Return what the highest file is checked against: the ledger's horizon, its first blocks, and the members of
-    each epoch."""
+    """Return what the next lower file is checked against: the ledger's horizon, the members of each
+    epoch, and its first blocks. These may span several files, since a run of blocks that was
+    fetched from a peer shares the certificate of its last block."""
     first = first_of(ledger)
     keys = [schema.at_height(schema.LINK, 0), schema.HORIZON]
     keys += [schema.at_height(schema.BLOCK, at) for at in range(first, first + ABOVE_MAX)]
     rows = dict(ledger.scan(schema.EPOCH))
     return MemoryStore(rows | {key: row for key in keys if (row := ledger.get(key)) is not None})
-
-
-def _standing_on(above: Store, pairs: Pairs) -> MemoryStore:
-    """Return the same for the next file, made from the rows that the file above it would bring back."""
-    rows = dict(above.scan(schema.EPOCH))
-    genesis_link = schema.at_height(schema.LINK, 0)
-    rows[genesis_link] = above.get(genesis_link) or b""
-    kept = (schema.BLOCK, schema.HORIZON[:1])
-    return MemoryStore(rows | {key: row for key, row in pairs.items() if row and key[:1] in kept})
 
 
 def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> MemoryStore:

@@ -11,8 +11,10 @@ from tallystick.node.storage.memory import MemoryStore
 from tallystick.node.upkeep.prune.archive import Archive
 from tallystick.node.upkeep.prune.archive_checking import ArchiveReport, check_archive
 from tallystick.node.upkeep.prune.pruning import prune
+from tallystick.node.upkeep.prune.putting_back import contents_of
 from tests.unit.core.lab import Lab
 from tests.unit.core.test_epochs import Epochs, settled
+from tests.unit.upkeep.join.joiners import Members, joined
 from tests.unit.upkeep.prune.test_pruning import SHORT
 from tests.unit.upkeep.stage import grown, stored
 
@@ -85,3 +87,15 @@ def test_an_archive_of_later_epochs_needs_its_ledger(tmp_path: Path) -> None:
         seen(lab, archive, None)
     report = seen(lab, archive, store)
     assert (report.first, report.faults) == (1, ())
+
+
+def test_blocks_may_share_a_certificate_that_is_several_files_higher(
+    lab: Lab, tmp_path: Path
+) -> None:
+    archive, (store, _) = Archive(tmp_path), joined(lab, Members(lab))
+    prune(store, lab.genesis, archive)
+    *_, third, _, lowest = archive.files()
+    assert contents_of(lowest, archive.rows(lowest))[1][-1].certificate.height >= third.first
+    report = seen(lab, archive, store)
+    assert (report.first, report.faults) == (1, ())
+    assert seen(lab, archive, None).faults == ()
