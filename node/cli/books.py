@@ -11,6 +11,7 @@ import typer
 from tallystick.network.installing import pip_install
 from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.node.cli.output import fail, say, words_of
+from tallystick.node.storage.folder_contents import is_unused
 
 books_app = typer.Typer(
     no_args_is_help=True, help="Run the books: history, statements, streams and pages."
@@ -168,7 +169,7 @@ def init(
         network = network / "network.json"
     if absent := [str(path) for path in (network, token, jwks) if not path.is_file()]:
         fail(as_json, f"{absent[0]}: there is no such file")
-    if folder.exists() and any(folder.iterdir()):
+    if not is_unused(folder):
         fail(as_json, f"{folder} is not empty")
     _check_files(network, token, jwks, as_json)
     try:

@@ -24,6 +24,7 @@ from tallystick.node.cli.doctor.listening import listener
 from tallystick.node.cli.doctor.peers import look_at_peers
 from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import genesis_of, peers_of
+from tallystick.node.storage.folder_contents import user_entries_below
 
 EXPIRES_SOON = timedelta(days=30)
 
@@ -74,7 +75,7 @@ def _owners(settings: NodeConfig, uid: int) -> Finding:
     )
     there = [path for path in paths if path is not None and path.exists()]
     # Upkeep that root has run leaves files of root's in the data folder.
-    inside = settings.data.rglob("*") if settings.data.is_dir() else ()
+    inside = user_entries_below(settings.data)
     first = next((path for path in (*there, *inside) if _uid(path, uid) != uid), None)
     group = "observer" if settings.role == "observer" else "node"
     install = f"tallystick {group} install --config {quote(str(settings.source))}"

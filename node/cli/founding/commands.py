@@ -22,6 +22,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.text import is_name
 from tallystick.node.cli.output import fail, say, words_of
+from tallystick.node.storage.folder_contents import user_entries
 
 network_app = typer.Typer(
     no_args_is_help=True, help="Make a network to try out, and tokens for its clients."
@@ -165,7 +166,7 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
         return
     if not folder.is_dir():
         fail(as_json, f"{folder} is a file; name a folder that is empty or does not exist")
-    there = {path.name for path in folder.iterdir()}
+    there = {path.name for path in user_entries(folder)}
     if not there:
         return
     if not force or "genesis.json" not in there:

@@ -21,6 +21,7 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.cli.founding.member_keys import MemberKeys, make_member_keys
 from tallystick.node.config import ConfigError, NodeConfig, load_config
 from tallystick.node.preflight import peers_of
+from tallystick.node.storage.folder_contents import is_unused
 from tallystick.node.storage.key_sources import make_key_file
 
 _OWN_PLACES: Final[Mapping[str, int | str]] = {
@@ -64,10 +65,10 @@ def _approved(old: NodeConfig, spare: int) -> None:
 
 
 def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api_port: int) -> Prepared:  # fmt: skip
-    """Make `folder`, which must not exist yet, beside the old node's, and return what to do next. Port 0 means the
+    """Make `folder`, which must be empty or absent, beside the old node's, and return what to do next. Port 0 means the
     old node's."""
-    if folder.exists():
-        raise OperationalError(f"{folder} is there already; a spare begins in a new folder")
+    if not is_unused(folder):
+        raise OperationalError(f"{folder} is there already; name a new or empty folder")
     if old.role != "member" or not 0 <= spare <= bounds.MEMBER_ID_MAX or spare == old.id:
         raise OperationalError(f"{spare} cannot take the place of {old.role} {old.id}")
     if folder.resolve().parent != old.source.resolve().parent.parent:

@@ -16,6 +16,7 @@ from typing import Final
 from tallystick.network.durable import write_output
 from tallystick.network.wire.faults import OperationalError
 from tallystick.node.cli.installing.units import Service
+from tallystick.node.storage.folder_contents import user_entries, user_entries_below
 
 UNITS: Final = Path("etc/systemd/system")
 USERS: Final = Path("etc/sysusers.d/tallystick.conf")
@@ -126,7 +127,7 @@ def _given(service: Service, account: Account) -> Iterator[str]:
     for path in service.writable:
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
-        changed = [each for each in (path, *_below(path)) if _give(each, account)]
+        changed = [each for each in (path, *user_entries_below(path)) if _give(each, account)]
         if changed:
             yield f"{path}: now {account.name}'s"
     for path in service.private:
@@ -152,7 +153,7 @@ def _check_folders(service: Service, account: Account) -> None:
     """Raise `OperationalError` if a folder would have to become the user's in which others keep secrets."""
     own = {*service.private, *service.writable}
     for folder in _closed_folders(service):
-        for path in folder.iterdir():
+        for path in user_entries(folder):
             facts = path.lstat()
             if path not in own and facts.st_uid != account.uid and not facts.st_mode & 0o004:
                 theirs = next(each for each in own if each.parent == folder)
@@ -160,11 +161,6 @@ def _check_folders(service: Service, account: Account) -> None:
                     f"{account.name} may not enter {folder}, where {path.name} is none of its business: put {theirs.name}"
                     " into a folder of its own, and name it in the configuration"
                 )
-
-
-def _below(folder: Path) -> Iterator[Path]:
-    if folder.is_dir():
-        yield from folder.rglob("*")
 
 
 def _give(path: Path, account: Account) -> bool:

@@ -6,7 +6,7 @@ governor lets a member in (`wallet`).
 
 import json
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -21,6 +21,7 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.text import is_name
 from tallystick.node.cli.founding.member_keys import make_member_keys
 from tallystick.node.cli.introducing.cards import NO_KEYS, Card, Invitation, is_address
+from tallystick.node.storage.folder_contents import is_unused, user_entries
 from tallystick.node.storage.key_sources import make_key_file
 
 CONFIGURATION: Final = Path("/etc/tallystick")
@@ -97,18 +98,31 @@ def prepare(invitation: Invitation, wanted: Wanted) -> Made:
     genesis = invitation.founded()
     _check_free(genesis, invitation, wanted)
     for folder in (wanted.configuration, wanted.data):
-        if folder.exists():
-            raise OperationalError(f"{folder} is there already; a node begins in new folders")
+        if not is_unused(folder):
+            raise OperationalError(f"{folder} is there already; name a new or empty folder")
     with ExitStack() as half_made:
         for folder in (wanted.configuration, wanted.data):
-            half_made.callback(shutil.rmtree, folder, ignore_errors=True)
+            if folder.exists():  # it may be a mount point
+                half_made.callback(_empty, folder)
+            else:
+                half_made.callback(shutil.rmtree, folder, ignore_errors=True)
         made = _written(invitation, wanted, genesis)
         half_made.pop_all()
     return made
 
 
+def _empty(folder: Path) -> None:
+    """Delete what a failed `prepare` has written into a folder that was empty before."""
+    with suppress(OSError):
+        for path in user_entries(folder):
+            if path.is_dir():
+                shutil.rmtree(path, ignore_errors=True)
+            else:
+                path.unlink()
+
+
 def _written(invitation: Invitation, wanted: Wanted, genesis: Genesis) -> Made:
-    wanted.configuration.mkdir(parents=True, mode=0o755)
+    wanted.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
     wanted.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
     joining = _make_keys(wanted)
     keys = wanted.data / "keys"

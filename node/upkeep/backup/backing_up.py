@@ -16,6 +16,7 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash, gen
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.storage.folder_contents import user_entries
 from tallystick.node.storage.key_encryption import KeyEncryption
 from tallystick.node.storage.memory import MemoryStore
 from tallystick.node.upkeep.backup.manifest import (
@@ -140,7 +141,7 @@ def _first_root(genesis: Genesis) -> bytes:
 def _prepare_folder(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        there = {path.name for path in folder.iterdir()}
+        there = {path.name for path in user_entries(folder)}
     except OSError as error:
         raise OperationalError(f"cannot write a backup to {folder}: {error.strerror}") from None
     if MANIFEST in there:

@@ -312,6 +312,14 @@ def test_an_interrupted_backup_is_none_and_its_folder_may_be_used_again(
     assert (tmp_path / "c" / "letter.txt").exists()
 
 
+def test_a_backup_may_be_written_to_a_mount_point(lab: Lab, tmp_path: Path) -> None:
+    recovered = tmp_path / "volume" / "lost+found" / "#12"
+    recovered.parent.mkdir(parents=True)
+    recovered.touch()
+    taken(lab, made(lab, tmp_path / "volume", stored(lab)))
+    assert recovered.exists()
+
+
 def test_rows_that_do_not_end_with_the_last_block_make_no_backup(lab: Lab, tmp_path: Path) -> None:
     writer = BackupWriter(tmp_path / "b", lab.genesis)
     last = schema.at_height(schema.BLOCK, 7)

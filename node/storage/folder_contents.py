@@ -1,0 +1,35 @@
+"""Lists a folder without the entries that the file system or the operating system maintains.
+
+The root of a newly formatted volume is not literally empty: ext4 creates `lost+found`, and NAS
+appliances and desktop systems add entries of their own. Commands that require an empty folder
+accept these entries and never change them.
+"""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+_SYSTEM_ENTRY: Final = re.compile(
+    r"lost\+found|\.snapshots?|\.zfs|aquota\.(user|group)|\.Trash-\d+"
+    r"|\.DS_Store|\.Trashes|\.fseventsd|\.Spotlight-V100|System Volume Information|\$RECYCLE\.BIN"
+)
+
+
+def user_entries(folder: Path) -> list[Path]:
+    """Return the folder's entries, sorted, except system entries. Raises `OSError`."""
+    return sorted(path for path in folder.iterdir() if not _SYSTEM_ENTRY.fullmatch(path.name))
+
+
+def user_entries_below(folder: Path) -> Iterator[Path]:
+    """Yield all readable entries below `folder`, except its system entries and their contents."""
+    for path in folder.glob("*"):
+        if not _SYSTEM_ENTRY.fullmatch(path.name):
+            yield path
+            if not path.is_symlink():
+                yield from path.rglob("*")
+
+
+def is_unused(folder: Path) -> bool:
+    """Return whether `folder` is absent or holds only system entries. Raises `OSError`."""
+    return not folder.exists() or (folder.is_dir() and not user_entries(folder))

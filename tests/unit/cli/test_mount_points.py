@@ -1,0 +1,70 @@
+"""Commands that require an empty folder accept the root of a new volume."""
+
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick.node.cli import network_app
+from tallystick.node.cli.founding.founding import Plan, found
+from tallystick.node.cli.founding.spare import prepare_spare
+from tallystick.node.cli.introducing import preparing
+from tallystick.node.config import load_config
+from tallystick.node.storage.folder_contents import is_unused, user_entries_below
+from tests.unit.cli.introducing.test_introducing import NOW_MS, prepared
+from tests.unit.cli.test_books import init
+
+
+def volume(path: Path) -> Path:
+    (path / "lost+found").mkdir(parents=True)
+    (path / "lost+found" / "#12").touch()
+    return path
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Path:
+    found(Plan(tmp_path / "net", members=2, banks=3), NOW_MS)
+    return tmp_path / "net"
+
+
+def test_only_system_entries_are_ignored(tmp_path: Path) -> None:
+    assert is_unused(volume(tmp_path))
+    (tmp_path / ".keys").mkdir()
+    (tmp_path / ".keys" / "key").touch()
+    assert not is_unused(tmp_path)
+    assert not is_unused(tmp_path / ".keys" / "key")
+    assert [path.name for path in user_entries_below(tmp_path)] == [".keys", "key"]
+
+
+def test_network_init(tmp_path: Path) -> None:
+    result = CliRunner().invoke(network_app, ["init", str(volume(tmp_path)), "--members", "1"])
+    assert result.exit_code == 0, result.output
+
+
+def test_books_init(network: Path, tmp_path: Path) -> None:
+    result = init(network, volume(tmp_path / "books"))
+    assert result.exit_code == 0, result.output
+
+
+def test_node_prepare(network: Path) -> None:
+    volume(network.parent / "bank-c")
+    result = prepared(network, "--host", "192.0.2.7")
+    assert result.exit_code == 0, result.output
+
+
+def test_a_failed_prepare_leaves_the_volume_as_it_was(
+    network: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def disk_full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(preparing, "write_certificate", disk_full)
+    folder = volume(network.parent / "bank-c")
+    assert "No space left" in prepared(network, "--host", "192.0.2.7").output
+    assert sorted(path.name for path in folder.rglob("*")) == ["#12", "lost+found"]
+
+
+def test_node_spare(network: Path) -> None:
+    old = load_config(network / "nodes" / "bank-b" / "node.toml")
+    made = prepare_spare(old, 501, volume(network / "nodes" / "spare"), 0, 0)
+    assert load_config(made.folder / "node.toml").id == 501
