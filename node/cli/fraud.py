@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Awaitable, Callable
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
@@ -51,10 +52,27 @@ HERE = Path("fraud.toml")
 
 
 @fraud_app.callback()
-def _installed() -> None:
+def _installed(context: typer.Context) -> None:
     if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river")):
         typer.echo(fraud_needs(), err=True)
         raise typer.Exit(1)
+    if context.invoked_subcommand not in ("install", "models", "status"):
+        _load_lightgbm()
+
+
+def _load_lightgbm() -> None:
+    """Exit with a message if LightGBM's native library does not load."""
+    try:
+        import_module("lightgbm")
+    except OSError as error:
+        typer.echo(f"error: LightGBM cannot be loaded: {error}", err=True)
+        if "libgomp" in str(error):
+            typer.echo(
+                "Install the OpenMP runtime: sudo apt-get install libgomp1 (Debian, Ubuntu),"
+                " or sudo dnf install libgomp (RHEL, Fedora)",
+                err=True,
+            )
+        raise typer.Exit(1) from None
 
 
 @fraud_app.command("run")

@@ -1,6 +1,7 @@
 """`tallystick fraud`: a model from its training to the day when it counts no more."""
 
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -102,3 +103,18 @@ def test_a_fault_of_the_configuration_is_named(office: Path, text: str, fault: s
     found = run(office, "models")
     assert found.exit_code == 1
     assert fault in found.stderr
+
+
+@pytest.mark.parametrize("words", [("run",), ("replay",), ("judge", "abc")])
+def test_a_missing_openmp_runtime_is_reported_with_its_package(
+    office: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
+) -> None:
+    failure = "libgomp.so.1: cannot open shared object file: No such file or directory"
+    (office / "lightgbm.py").write_text(f"raise OSError({failure!r})")
+    monkeypatch.syspath_prepend(office)
+    monkeypatch.delitem(sys.modules, "lightgbm", raising=False)
+    result = run(office, *words)
+    assert result.exit_code == 1
+    assert failure in result.stderr
+    assert "apt-get install libgomp1" in result.stderr
+    assert run(office, "models").exit_code == 0
