@@ -17,6 +17,7 @@ from tallystick.node.books.asking.limits import limits_by_height
 from tallystick.node.books.asking.periods import height_in
 from tallystick.node.books.places import INDEX_BITS, last_of
 from tallystick.node.books.snapshot import Books, Look
+from tallystick.node.books.unknown_entries import is_known
 from tallystick.node.books.views import AsOf
 from tallystick.node.fraud.payments import NO_LIMIT, Seen, Went
 
@@ -71,6 +72,7 @@ def payments_after(look: Look, position: int, payments_max: int) -> Read:
             rows.position > position,
             rows.position <= newest,
             rows.kind != _ISSUE,
+            is_known(payments),
             rows.reason.not_in([*_STRANGERS, _NO_ASSET]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),

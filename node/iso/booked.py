@@ -5,13 +5,14 @@ On the ledger it leaves the payer's account at once and lies aside, so the accou
 
 from typing import Final
 
-from sqlalchemy import func, or_, select
+from sqlalchemy import func, not_, or_, select
 
 from tallystick.network.proofs.receipts import INTERIM, Status
 from tallystick.node.books.asking.periods import height_at, time_of
 from tallystick.node.books.asking.standings import standing
 from tallystick.node.books.places import first_of, last_of
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import is_known
 from tallystick.node.books.views import Line
 
 WAITS_AT_MOST: Final = 2
@@ -23,6 +24,22 @@ def booked_minor(line: Line) -> int:
     if line.status is not Status.SETTLED or line.status in INTERIM:
         return 0
     return line.moved_minor or -line.asked_minor  # 0: it had waited, and its money was aside
+
+
+def count_unknown(look: Look, account: int, asset: int, first_height: int, last_height: int) -> int:
+    """Return how many of an account's entries in these blocks this release cannot interpret."""
+    entries, payments = look.tables.entries, look.tables.payments
+    count = look.connection.scalar(
+        select(func.count())
+        .select_from(entries.join(payments, payments.c.position == entries.c.position))
+        .where(
+            entries.c.account == account,
+            entries.c.asset == asset,
+            entries.c.position.between(first_of(first_height), last_of(last_height)),
+            not_(is_known(payments)),
+        )
+    )
+    return count or 0
 
 
 def balances_after(look: Look, account: int, asset: int, height: int) -> tuple[int, int]:

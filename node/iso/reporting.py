@@ -14,6 +14,8 @@ from hashlib import sha256
 from typing import Final
 from zoneinfo import ZoneInfo
 
+import structlog
+
 from tallystick.network.iso20022.answers import Writer, answer_header
 from tallystick.network.iso20022.codes import currency_fault
 from tallystick.network.iso20022.reports import (
@@ -41,7 +43,7 @@ from tallystick.node.books.places import INDEX_MAX, Place
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Books, Look
 from tallystick.node.books.views import Asset
-from tallystick.node.iso.booked import balances_after
+from tallystick.node.iso.booked import balances_after, count_unknown
 from tallystick.node.iso.entries import Known, Nothing, entries_of, moment_at, sides_of
 
 ENTRIES_MAX: Final = 1_000
@@ -49,6 +51,8 @@ ENTRIES_MAX: Final = 1_000
 
 DECIMALS_MAX: Final = 5
 """Decimals that an amount in a message can have."""
+
+log = structlog.get_logger("iso")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,11 +133,9 @@ class Reporter:
                 opening = found.opening_minor if balance is None else balance
                 balance = opening + sum(each.moved_minor for each in found.entries)
                 is_last = found.next is None
-                invariant(
-                    not is_last or balance == found.closing_minor,
-                    "a report's entries do not lead from its opening balance to its closing balance",
-                    report=wish.report_id,
-                )
+                if is_last and balance != found.closing_minor:
+                    await self.books.ask(self._explain_difference, wish)
+                    balance = found.closing_minor
                 balances = _balances(wish, found, opening, balance, page == 1, is_last)
                 message_id = f"{wish.report_id}-{page}"
                 report = Report(
@@ -157,6 +159,21 @@ class Reporter:
                 if found.next is None:
                     break
                 after, page = found.next, page + 1
+
+    def _explain_difference(self, look: Look, wish: _Wish) -> None:
+        """Log why a report's entries do not add up. Only unknown entries may be the cause."""
+        held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
+        unknown = count_unknown(look, *held, wish.first_height, wish.last_height)
+        invariant(
+            unknown > 0,
+            "a report's entries do not lead from its opening balance to its closing balance",
+            report=wish.report_id,
+        )
+        log.warning(
+            "report omits entries of a later release; upgrade the gateway and request it again",
+            report=wish.report_id,
+            entries=unknown,
+        )
 
     def _wishes(
         self, look: Look, name: str, account: bytes, day: date, asked: Asked | None

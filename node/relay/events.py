@@ -61,7 +61,7 @@ class Entry(msgspec.Struct, frozen=True):
     amount_minor: Annotated[Minor, Meta(description="What the payment was about.")]
     place: Annotated[str, Meta(description="Height and index on the ledger, such as 48210-17.")]
     time_ms: Annotated[int, Meta(description="Time of the block that holds the payment.")]
-    status: Annotated[str, Meta(description="settled, rejected, expired, queued or held.")]
+    status: Annotated[str, Meta(description="settled, rejected, expired, queued, held or unknown.")]
     reason: Annotated[
         str | None,
         Meta(

@@ -16,15 +16,18 @@ from tallystick.network.proofs.findings import DECISIONS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reasons import BY_NUMBER
 from tallystick.node.books import views
-from tallystick.node.books.asking.lines import FINDINGS
 from tallystick.node.books.asking.names import assets, parties
 from tallystick.node.books.asking.ranges import PAYEE, PAYER, of_bank, settled, side_range
 from tallystick.node.books.places import INDEX_MAX, Place, last_of, place_at
 from tallystick.node.books.seeing import RULED, SEEN, Shown, Side
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import (
+    STATUS_NAMES,
+    UnknownStatus,
+    known_findings,
+    status_of,
+)
 from tallystick.node.relay.events import Entry, Event, Finding, Party
-
-_STATUS: Final = {status: status.name.lower() for status in Status}
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,7 @@ def _time_ms(look: Look, height: int) -> int:
 
 _COLUMNS: Final = (
     "position", "side", "account", "other", "asset", "moved_minor", "balance_minor", "amount_minor", "status", "reason", "id", "findings",
-    "time_ms",
+    "time_ms", "kind", "cause",
 )  # fmt: skip
 """Of a row, in the order in which `_events` takes it apart: by name, that takes as long as all the rest."""
 
@@ -115,21 +118,25 @@ def _events(look: Look, wanted: Wanted, rows: Sequence[tuple[Any, ...]]) -> list
     }
     codes = assets(look, {row[4] for row in rows})
     found = []
-    for position, leg, own, other, code, moved, balance, amount, status, why, id_, seen, ms in rows:
-        shown, asset = wanted.shown(leg), codes[code]
-        if status == Status.HELD and Shown.WAITS not in shown:
+    for position, leg, own, other, code, moved, balance, amount, *outcome in rows:
+        number, why, id_, seen, ms, kind, cause = outcome
+        shown, asset, status = wanted.shown(leg), codes[code], status_of(kind, number, cause)
+        if number == Status.HELD and Shown.WAITS not in shown:
+            continue
+        is_unknown = status is UnknownStatus.UNKNOWN
+        if is_unknown and balance is None:  # the account has no entry for it
             continue
         entry = Entry(
             account=people[own].account,
             other=people.get(other),
             asset=asset.code,
             exponent=asset.exponent,
-            moved_minor=str(moved),
+            moved_minor="0" if is_unknown else str(moved),
             balance_minor=str(balance),
-            amount_minor=str(amount),
+            amount_minor=str(amount or 0),
             place=_place(position),
             time_ms=ms,
-            status=_STATUS[status],
+            status=STATUS_NAMES[status],
             reason=_reason(why, shown) if why else None,
             id=id_.hex(),
             findings=_findings(seen) if seen and Shown.FINDINGS in shown else (),
@@ -161,5 +168,5 @@ def _findings(seen: bytes) -> tuple[Finding, ...]:
             threshold_minor=str(each.threshold_minor),
             headroom_minor=str(each.headroom_minor),
         )
-        for each in FINDINGS.decode(seen)
+        for each in known_findings(seen)
     )

@@ -6,10 +6,11 @@ accounts is shown no receipts: it gets the books' word, as everywhere.
 """
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from tallystick.network.ethereum import erc20
 from tallystick.network.ethereum.changes import Question
@@ -22,12 +23,12 @@ from tallystick.network.ethereum.documents import (
     transaction_document,
 )
 from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.ethereum.errors import RpcError
+from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.hexes import data, data_from, quantity_from
 from tallystick.network.ethereum.reads import ShownPayment
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.transactions import Issue
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.web3.proofs import Place, Proofs
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.web3.books import EthereumBooks
     from tallystick.wallet.web3.owners import Owners
 
+T = TypeVar("T")
 Params: TypeAlias = Sequence[Any]
 PAYER, PAYEE = 1, 2
 """Positions of the topics that name accounts."""
@@ -72,16 +74,14 @@ class ProvenReads:
         found = await self._books.ask("eth_getTransactionReceipt", params, newest=True)
         if found is None:
             return None
-        (true,) = await self._receipts([found])
-        return _about(params, true, "transactionHash")
+        return _about(params, _only(await self._receipts([found])), "transactionHash")
 
     async def transaction(self, params: Params) -> Document | None:
         """`eth_getTransactionByHash`."""
         found = await self._books.ask("eth_getTransactionByHash", params, newest=True)
         if found is None:
             return None
-        (true,) = await self._transactions([found])
-        return _about(params, true, "hash")
+        return _about(params, _only(await self._transactions([found])), "hash")
 
     async def block_receipts(self, params: Params) -> list[Document]:
         """`eth_getBlockReceipts`."""
@@ -162,19 +162,19 @@ class ProvenReads:
     # -- documents, made anew ------------------------------------------------------------------------------------------
 
     async def _receipts(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments([_of_receipt(each) for each in found])
+        payments = await self._payments(found, _of_receipt)
         if payments is None:
             return list(found)
         return [receipt_document(each.payment, self._assets) for each in payments]
 
     async def _transactions(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments([_of_transaction(each) for each in found])
+        payments = await self._payments(found, _of_transaction)
         if payments is None:
             return list(found)
         return [transaction_document(each.payment, self._assets) for each in payments]
 
     async def _logs(self, found: Sequence[Any], asked: Mapping[str, Any]) -> list[Document]:
-        payments = await self._payments([_of_log(each) for each in found])
+        payments = await self._payments(found, _of_log)
         if payments is None:
             return list(found)
         if not all(each.payment.settled for each in payments):
@@ -188,12 +188,23 @@ class ProvenReads:
                 raise Untrusted("the books told an event twice, or out of order")
         return logs
 
-    async def _payments(self, told: Sequence[Told]) -> "list[Proven] | None":
-        """What receipts prove of these payments; None if this token is shown none."""
-        outcomes = await self._proofs.payments([each.place for each in told])
+    async def _payments(
+        self, documents: Sequence[Any], read: Callable[[Any], Told]
+    ) -> "list[Proven] | None":
+        """Return what receipts prove of these payments, or None if this token gets no receipts.
+
+        A payment is omitted if its verified receipt shows a kind of a later release. Only its
+        position is read, because the rest of its document may have an unknown shape.
+        """
+        places = [_read(partial(_place, each)) for each in documents]
+        outcomes = await self._proofs.payments(places)
         if outcomes is None:
             return None
-        found = [_proven(each, outcomes[each.place]) for each in told]
+        found = [
+            _proven(read(document), outcomes[place])
+            for document, place in zip(documents, places, strict=True)
+            if not _is_later_kind(outcomes[place])
+        ]
         named = {(each.payer, each.payment.payer) for each in found}
         named |= {(each.payee, each.payment.payee) for each in found}
         await asyncio.gather(*(self._owners.check(*each) for each in named))
@@ -233,6 +244,19 @@ class Proven:
 
 def _at(proven: Proven) -> Place:
     return proven.payment.height, proven.payment.index
+
+
+def _is_later_kind(outcome: "ReceiptOutcome") -> bool:
+    return outcome.receipt is not None and later_kind(outcome.receipt.transaction) is not None
+
+
+def _only(documents: Sequence[Document]) -> Document:
+    """Return the document of the one requested transaction, unless it was omitted."""
+    if not documents:
+        raise RpcError(
+            REFUSED, "This transaction's kind requires a later release: upgrade the SDK."
+        )
+    return documents[0]
 
 
 def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
@@ -293,12 +317,11 @@ def _of_log(document: Any) -> Told:
     return _read(read)
 
 
-def _read(read: Any) -> Told:
+def _read(read: Callable[[], T]) -> T:
     try:
-        told: Told = read()
+        return read()
     except (KeyError, IndexError, TypeError, ValueError, RpcError):
         raise Untrusted("the books told a payment in a form that is none") from None
-    return told
 
 
 def _place(document: Any) -> Place:

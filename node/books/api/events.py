@@ -12,6 +12,7 @@ from tallystick.node.books.places import INDEX_MAX, Place
 from tallystick.node.books.records.receipts import Receipts
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import UnknownStatus
 from tallystick.node.books.views import Line, Page
 
 
@@ -63,7 +64,7 @@ def told(look: Look, about: Followed, after: Place) -> Told:
         if number == len(lines) or lines[number].place != line.place:
             parts.append(f"id: {line.place}\n")
         text = json_text(event_document(line))
-        if about.receipts:
+        if about.receipts and line.status is not UnknownStatus.UNKNOWN:
             document = receipt_to_document(receipts.at(line.place))
             text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
         parts.append(f"data: {text}\n\n")

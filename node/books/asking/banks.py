@@ -133,6 +133,7 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
             usual=usual[reason, asset] / USUAL_DAYS,
         )
         for reason, asset in now.keys() | usual.keys()
+        if reason in BY_NUMBER  # not a reason of a later release
     ]
     return tuple(
         sorted(found, key=lambda each: (-each.payments, each.reason.number, str(each.asset)))

@@ -17,7 +17,6 @@ from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.node.books.asking.limits import limits_now
-from tallystick.node.books.asking.lines import FINDINGS
 from tallystick.node.books.asking.names import assets, bank_name, own_account, parties, tier_at
 from tallystick.node.books.asking.periods import height_at
 from tallystick.node.books.asking.ranges import assets_held, of_bank
@@ -25,6 +24,7 @@ from tallystick.node.books.asking.standings import standing
 from tallystick.node.books.places import first_of, last_of
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import known_findings
 from tallystick.node.books.views import KnownAccount, Usage
 
 ACCOUNTS_MAX: Final = 200
@@ -143,7 +143,7 @@ def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
         statement = statement.where(of_bank(look, newest.c.payer, viewer.bank or 0))
     nearest: dict[tuple[int, int], Fraction] = {}
     for payer, asset, findings in look.connection.execute(statement):
-        for finding in FINDINGS.decode(findings):
+        for finding in known_findings(findings):
             if finding.rule == R04:
                 share = _share(finding.observed_minor, finding.threshold_minor)
                 nearest[payer, asset] = max(share, nearest.get((payer, asset), share))

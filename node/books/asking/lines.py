@@ -4,8 +4,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
 from tallystick.node.books.asking.ends import waited_in
@@ -16,10 +14,8 @@ from tallystick.node.books.kept import references
 from tallystick.node.books.places import place_at
 from tallystick.node.books.seeing import RULED, SEEN, Shown, Viewer
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import UnknownStatus, known_findings, status_of
 from tallystick.node.books.views import Asset, KnownPayment, Line, Party
-
-FINDINGS: Final = msgspec.msgpack.Decoder(tuple[Finding, ...])
-"""Decodes the column `findings`."""
 
 LINE_PARTIES: Final = ("account", "payer", "payee", "other")
 PAYMENT_PARTIES: Final = ("payer", "payee")
@@ -56,6 +52,9 @@ def lines_of(
         shown = _shown(viewer, people[row.payer], people.get(row.payee))
         if not _is_seen(row, shown):
             continue
+        status = status_of(row.kind, row.status, row.cause)
+        if status is UnknownStatus.UNKNOWN and None in (row.asset, row.balance_minor):
+            continue
         lines.append(
             Line(
                 place=place_at(row.position),
@@ -63,10 +62,10 @@ def lines_of(
                 account=people[row.account].account,
                 other=people.get(row.other),
                 asset=codes[row.asset],
-                moved_minor=row.moved_minor,
+                moved_minor=0 if status is UnknownStatus.UNKNOWN else row.moved_minor,
                 balance_minor=row.balance_minor,
-                asked_minor=row.amount_minor,
-                status=Status(row.status),
+                asked_minor=row.amount_minor or 0,
+                status=status,
                 reason=_reason(row, shown),
                 cause=row.cause,
                 id=row.id,
@@ -102,7 +101,7 @@ def payments_of(
             payee=payee,
             asset=codes.get(row.asset),
             asked_minor=row.amount_minor,
-            status=Status(row.status),
+            status=status_of(row.kind, row.status, row.cause),
             reason=_reason(row, shown),
             cause=row.cause,
             id=row.id,
@@ -150,4 +149,4 @@ def _reason(row: AnyRow, shown: frozenset[Shown]) -> RejectReason | None:
 def _findings(row: AnyRow, shown: frozenset[Shown]) -> tuple[Finding, ...]:
     if row.findings is None or Shown.FINDINGS not in shown:
         return ()
-    return FINDINGS.decode(row.findings)
+    return known_findings(row.findings)

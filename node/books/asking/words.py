@@ -15,6 +15,7 @@ from tallystick.contracts.aml.rules.scores import NO_SCORE, R28
 from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reasons import RejectReason
+from tallystick.node.books.unknown_entries import EntryStatus, UnknownStatus
 from tallystick.node.books.views import Asset
 from tallystick.wallet.core.change_words import score
 
@@ -211,8 +212,13 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
 )
 
 
-def advice_for(reason: RejectReason | None, status: Status) -> Advice:
+def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
     """What a person reads first. `reason` None: it is not for him to know."""
+    if status is UnknownStatus.UNKNOWN:
+        return Advice(
+            "The outcome is unknown",
+            "A later release wrote this entry. Do not pay again until this service is upgraded.",
+        )
     if status in {Status.QUEUED, Status.HELD}:
         waits = "money" if status is Status.QUEUED else "a decision"
         return Advice(

@@ -27,6 +27,7 @@ from tallystick.node.books.records.receipts import Receipts
 from tallystick.node.books.seeing import SEEN, Shown, Viewer
 from tallystick.node.books.snapshot import Look
 from tallystick.node.books.tables import id_end
+from tallystick.node.books.unknown_entries import is_known
 from tallystick.node.books.views import Usage
 from tallystick.node.books.writing.decoded import ISSUE, PAYMENT, TRANSFER
 
@@ -252,6 +253,7 @@ class LedgerReads:
                 columns.kind.in_((ISSUE, TRANSFER, PAYMENT)),
                 columns.status.not_in([int(each) for each in INTERIM]),
                 columns.reason.not_in(_STRANGERS),
+                is_known(payments),
                 *self._visible(payers.c, payees.c),
             )
         )

@@ -1,0 +1,64 @@
+"""Recognises entries that a later release wrote and this release cannot interpret.
+
+Readers share the database with the follower, which may be upgraded before them. An entry is
+unknown if its kind, status or cause is. No reader stops at it, and none reports it as a payment:
+readers that list entries give it the status `unknown` and no movement, and the others skip it.
+"""
+
+from enum import IntEnum
+from typing import Final, TypeAlias
+
+import msgspec
+from sqlalchemy import ColumnElement, Table, and_
+
+from tallystick.network.proofs.receipts import Cause, Finding, Status
+from tallystick.network.wire.transactions.codec import KIND_NAMES
+
+
+class UnknownStatus(IntEnum):
+    """The status of an unknown entry. The ledger never uses this number."""
+
+    UNKNOWN = 0
+
+
+EntryStatus: TypeAlias = Status | UnknownStatus
+
+STATUS_NAMES: Final[dict[int, str]] = {
+    each: each.name.lower() for each in (*Status, *UnknownStatus)
+}
+"""The name of each status in JSON documents."""
+
+_STATUSES: Final = {int(each): each for each in Status}
+_CAUSES: Final = frozenset(map(int, Cause))
+_decode_findings: Final = msgspec.msgpack.Decoder(tuple[Finding, ...]).decode
+
+
+def status_of(kind: int, status: int, cause: int) -> EntryStatus:
+    """Return the status of a row of `payments`, or `UNKNOWN` if the row cannot be interpreted."""
+    if kind in KIND_NAMES and cause in _CAUSES:
+        return _STATUSES.get(status, UnknownStatus.UNKNOWN)
+    return UnknownStatus.UNKNOWN
+
+
+def is_known(payments: Table) -> ColumnElement[bool]:
+    """Return the SQL condition that selects the rows for which `status_of` is not `UNKNOWN`."""
+    return and_(
+        payments.c.kind.in_(sorted(KIND_NAMES)),
+        payments.c.status.in_(sorted(_STATUSES)),
+        payments.c.cause.in_(sorted(_CAUSES)),
+    )
+
+
+def known_findings(encoded: bytes) -> tuple[Finding, ...]:
+    """Decode the column `findings`, without findings of unknown rules, decisions or shapes."""
+    try:
+        return _decode_findings(encoded)
+    except msgspec.ValidationError:
+        return tuple(filter(None, map(_known_finding, msgspec.msgpack.decode(encoded))))
+
+
+def _known_finding(fields: object) -> Finding | None:
+    try:
+        return msgspec.convert(fields, Finding)
+    except msgspec.ValidationError:
+        return None
