@@ -31,6 +31,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.entries import Entry, place_from
 from tallystick.wallet.inputs import refusing
+from tallystick.wallet.returns import returned
 from tallystick.wallet.rights import reads_the_ledger
 from tallystick.wallet.settling_requests import Settling, is_reserved, outcome_under
 
@@ -65,22 +66,28 @@ async def refund(
     # A held refund counts as given, because its release needs no further step by the payee.
     given_minor = number = 0
     last: Settled | Interim | None = None
+    used: list[ReceiptOutcome] = []
+
+    async def left_minor() -> int:
+        return came_minor - given_minor - sum(await returned(wallet, payment, used, timeout_s))
+
     while number < REFUNDS_MAX:
         id_ = refund_id(height, index, number)
         now_ms = wallet._time_ms()
         found = await _refunded(wallet, payment, id_, now_ms, timeout_s)
         if found is not None:
             number += 1
+            used.append(found)
             if isinstance(found, Settled | Interim):
                 given = _amount_minor(found)
                 if named_by(decode(found.receipt.transaction)) == named:
-                    return _repeated(_same(found, wish_minor or came_minor - given_minor), may_wait)
+                    return _repeated(_same(found, wish_minor or await left_minor()), may_wait)
                 given_minor += given
                 last = last if isinstance(last, Interim) else found
             continue
         if last is not None and given_minor >= came_minor and wish_minor is None and not name:
             return _repeated(last, may_wait)  # named refunds have returned all of it
-        part_minor = _part(wallet, payment, wish_minor, came_minor - given_minor)
+        part_minor = _part(wallet, payment, wish_minor, await left_minor())
         draft = _draft(wallet, payer, part_minor, payment.asset, id_, now_ms, named, may_wait)
         outcome = await _send(wallet, draft, timeout_s, may_wait)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
@@ -94,20 +101,25 @@ async def refunded_minor(
 ) -> tuple[int, int]:
     """Return the totals of a payment's settled refunds and of its held refunds, in minor units.
 
+    A return by the bank's ISO 20022 gateway counts as a refund.
+
     Raises:
         Unreachable: Neither the nodes nor the books service can say which refunds exist.
     """
     height, index = place_from(payment.place)
     settled_minor = held_minor = 0
+    used = []
     for number in range(REFUNDS_MAX):
         found = await outcome_under(wallet, refund_id(height, index, number), timeout_s)
         if found is None:
             break
+        used.append(found)
         if isinstance(found, Settled):
             settled_minor += _amount_minor(found)
         elif isinstance(found, Interim):
             held_minor += _amount_minor(found)
-    return settled_minor, held_minor
+    back = await returned(wallet, payment, used, timeout_s)
+    return settled_minor + back.settled_minor, held_minor + back.pending_minor
 
 
 def _amount_minor(found: Settled | Interim) -> int:

@@ -41,6 +41,7 @@ from tallystick.wallet.errors import (
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.inputs import id_from, refusing
+from tallystick.wallet.node_reader import Reader
 from tallystick.wallet.retrying import Wait
 from tallystick.wallet.used_ids import NoOutcome, UsedIds
 
@@ -64,6 +65,7 @@ class Settling(Protocol):
     """What is needed of a `Wallet` here."""
 
     terms: build.Terms
+    reader: Reader
     used_ids: UsedIds
     books: BooksClient
     endpoints: Endpoints

@@ -5,7 +5,7 @@ payments at an address of their own, and are known by what they seal (`passing.t
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -118,6 +118,8 @@ class ApiParts:
     answer_s: float
     token_file: Path | None = None
     """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
+    status_from_ledger: Callable[[str], Awaitable[bytes | None]] | None = None
+    """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
 
 
 HUB: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
@@ -180,6 +182,9 @@ async def _answers(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, refused.detail) from None
     rows = await parts.database.read(store.found, keys)
     found = await _known(parts, [row.number for row in rows.values()], 0.0)
+    if not found and parts.status_from_ledger is not None:
+        report = await parts.status_from_ledger(uetr.lower())
+        found = [] if report is None else [report]
     if not found:
         raise Refused(RejectReason.NOT_FOUND, f"no payment with the UETR {uetr_of(keys[0])} came")
     return _xml(found)

@@ -1,6 +1,7 @@
 """Answers messages that do not pay: what became of a payment (pacs.028), whether it can be taken back (camt.056), and reports (camt.060).
 
-A payment that nobody has signed yet is taken back at once. One that has settled is another bank's money: its hub is told, and the recall is answered
+The ledger is asked about every payment that has no final answer in the store. A payment that is not
+on the ledger, or is held, is cancelled there (`refusals`). One that has settled is another bank's money: its hub is told, and the recall is answered
 for good when the money comes back. Whatever lies between waits for the payment's own end.
 """
 
@@ -17,35 +18,41 @@ from tallystick.network.iso20022.answers import (
     not_readable,
     payment_status,
     recall_resolution,
+    status_in,
 )
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import (
     Original,
-    Reason,
     Recall,
     ReportRequest,
-    StatusReport,
     StatusRequest,
 )
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.faults import Refused, broken
 from tallystick.network.wire.money import format_amount
 from tallystick.node.iso import store
 from tallystick.node.iso.answering import Answers, Reply
 from tallystick.node.iso.asked_reports import reports_asked
 from tallystick.node.iso.booked_payments import settled
 from tallystick.node.iso.ids import answer_number, payment_id, payment_ids
-from tallystick.node.iso.paid_before import PaidBefore
 from tallystick.node.iso.passing.handing import NotHanded, Told
+from tallystick.node.iso.paying import Ledger, Paying
 from tallystick.node.iso.records import unsealed
 from tallystick.node.iso.reporting import Reporter
 from tallystick.node.iso.tables import State
-from tallystick.node.iso.verdicts import OPEN, OTHER_CONTENT, REJECTED, Verdict
+from tallystick.node.iso.verdicts import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
 from tallystick.node.people.vault import Vault
 
 NEVER_CAME: Final = (
     "No payment with this UETR has come. Send it, or send it again: it is paid once."
 )
-TAKEN_BACK: Final = Verdict(REJECTED, "DS02", "The payment was taken back before it was signed.")
+COVERED: Final = "AG03"
+"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
+_STATUS_REQUEST: Final = (
+    '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
+    "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"
+    "<TxInf><OrgnlUETR>{uetr}</OrgnlUETR></TxInf></FIToFIPmtStsReq></Document>"
+)
+_NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
 DECIDED: Final = ("CNCL", "RJCR")
 NO_REPORT: Final = "There is no report: the account has never held a currency."
 
@@ -56,6 +63,15 @@ class Telling(Protocol):
     """Passes messages about settled payments on to other banks: see `passing.handing.Passing`."""
 
     async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]: ...
+
+
+class Found(NamedTuple):
+    """A payment that the store or the ledger knows."""
+
+    key: bytes
+    """Its id on the ledger."""
+    verdict: Verdict
+    row: store.Row | None
 
 
 class Resolution(NamedTuple):
@@ -85,7 +101,8 @@ class Asking:
     vault: Vault
     answers: Answers
     reporter: Reporter
-    before: PaidBefore
+    ledger: Ledger
+    paying: Paying
     telling: Telling | None
     by: Writer
     account: bytes
@@ -138,7 +155,7 @@ class Asking:
         replies = []
         for place, asked in enumerate(request.payments, 1):
             found = await self._payment(asked.original)
-            said = Verdict(OPEN, None, NEVER_CAME) if found is None else found[1]
+            said = Verdict(OPEN, None, NEVER_CAME) if found is None else found.verdict
             number = answer_number(row.key, str(place))
             content = payment_status(
                 self.by, message, place, said.status, said.reason, said.text, _came(row), number
@@ -161,36 +178,39 @@ class Asking:
         found = await self._payment(original)
         if found is None:
             return Resolution("RJCR", "NOOR", "No payment with this UETR has come.")
-        payment, said = found
-        if payment.state is State.RELEASED and await self._taken_back(payment):
-            return Resolution("CNCL")
+        uetr = original.ids.uetr or ""
+        key, said = await self._cancelled(found, uetr)
         if not said.is_final:
             return Resolution("PDCR", None, "It is not known yet whether the payment settles.")
         if said.reason == OTHER_CONTENT:
             return Resolution("RJCR", "NARR", "Another payment was made under this UETR.")
         if said.status == REJECTED:
-            return Resolution("CNCL", None, "The payment was rejected: no money has moved.")
-        return await self._asked_back(row, message, payment, original.ids.uetr or "")
+            return Resolution("CNCL", None, "The payment was not made: no money has moved.")
+        return await self._asked_back(row, message, key, uetr)
 
-    async def _taken_back(self, payment: store.Row) -> bool:
-        """End a payment that nobody has signed. False if somebody was quicker, or if the ledger may have it: the store may be a backup."""
-        (message,) = await asyncio.to_thread(
-            unsealed, self.vault, [(payment.people, payment.sealed)]
-        )
-        if message is None or await self.before.among([payment.key]):
-            return False
-        return await self.answers.say([(payment, message, TAKEN_BACK)], unsigned=True)
+    async def _cancelled(self, found: Found, uetr: str) -> tuple[bytes, Verdict]:
+        """Cancel a payment on the ledger if that is still possible. Returns its id and status."""
+        key, said, row = found
+        if said.status == SETTLED or said.reason == OTHER_CONTENT:
+            return key, said
+        if said.reason == COVERED:  # the cover moves the money, and may still arrive
+            key = payment_id("pacs.009", uetr)
+        earlier = await self.ledger.refusals.cancel(key)
+        if row is not None:  # the payment's own answer follows at once
+            database = self.reporter.books.database
+            await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
+        return key, earlier.verdict
 
     async def _asked_back(
-        self, row: store.Row, message: Message, payment: store.Row, uetr: str
+        self, row: store.Row, message: Message, key: bytes, uetr: str
     ) -> Resolution:
         """Ask the payee's bank for money that has settled, and look whether it came back from there."""
         books = self.reporter.books
-        paid = await books.ask(settled, [payment.key], self.account)
+        paid = await books.ask(settled, [key], self.account)
         bank = paid[0].payee_bank if paid else None
         for each in await books.ask(settled, [payment_id("pacs.004", uetr)]) if paid else ():
             if (each.payer_bank, each.payee, each.asset) == (bank, self.account, paid[0].asset):
-                exponent = next(a.exponent for a in books.genesis.assets if a.code == each.asset)
+                exponent = self.ledger.wallet.terms.decimals(each.asset)
                 back, of = (format_amount(x.amount_minor, exponent) for x in (each, paid[0]))
                 return Resolution("CNCL", None, f"{back} of {of} {each.asset} came back.")
         if bank == self.reporter.bank:
@@ -199,7 +219,7 @@ class Asking:
             text = "This hub passes nothing on to other banks: ask the payee's bank."
             return Resolution("RJCR", "NARR", text)
         if bank is not None:
-            (why,) = await self.telling.tell(bank, [Told(row.key, payment.key, message)])
+            (why,) = await self.telling.tell(bank, [Told(row.key, key, message)])
             if why is not None and why.is_final:
                 text = f"The payee's bank does not take the recall: {why.sentence}"
                 return Resolution("RJCR", "NARR", text)
@@ -207,32 +227,62 @@ class Asking:
             "PDCR", None, "The payment has settled. The payee's bank is asked for it."
         )
 
-    async def _payment(self, original: Original) -> tuple[store.Row, Verdict] | None:
-        """Return the payment that is meant, and what was last answered to it.
+    async def status_from_ledger(self, uetr: str) -> bytes | None:
+        """Return a pacs.002 for a valid UETR that the store may lack; None if it is unused."""
+        now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
+        (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
+        if not isinstance(message.content, StatusRequest):
+            broken("the gateway's own status request is invalid")
+        found = await self._payment(message.content.payments[0].original)
+        if found is None:
+            return None
+        said = found.verdict
+        number = answer_number(found.key, f"ledger {said.status}")
+        return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
+
+    async def _payment(self, original: Original) -> Found | None:
+        """Return the payment that is meant, with its current status.
 
         A customers' payment, its cover and its return share a UETR. The message's name says which is meant. Without it, and where a cover
         settles the one that is named, one that was not rejected comes first.
         """
-        database = self.reporter.books.database
-        rows = await database.read(store.found, payment_ids(original.ids.uetr or ""))
-        released = [row for row in rows.values() if row.state is not State.CHECKED]
-        answers = await self.answers.of([row.number for row in released])
-        found = [(row, _verdict_in(answers.get(row.number, ()))) for row in released]
-        name = (original.message_name or "")[:8]
-        named = [each for each in found if each[0].name[:8] == name and each[1].reason != "AG03"]
-        found.sort(key=lambda each: (each[1].status == REJECTED, each[0].number))
-        others = [each for each in found if not name or "pacs.004" not in (name, each[0].name[:8])]
+        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        found = await self._payments(payment_ids(uetr))
+        meant, of_return = payment_id(name, uetr), payment_id("pacs.004", uetr)
+        named = [each for each in found if each.key == meant and each.verdict.reason != COVERED]
+        found.sort(key=lambda each: each.verdict.status == REJECTED)
+        others = [each for each in found if not name or of_return not in (meant, each.key)]
         return next(iter(named or others), None)
+
+    async def _payments(self, keys: Sequence[bytes]) -> list[Found]:
+        """Return the payments under these ids. The store counts only where it has a final answer."""
+        rows = await self.reporter.books.database.read(store.found, keys)
+        rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
+        answers = await self.answers.of([row.number for row in rows.values()])
+        used = await self.ledger.before.among([key for key in keys if key not in rows])
+        found = []
+        for key in keys:
+            if (row := rows.get(key)) is not None:
+                said = _verdict_in(answers.get(row.number, ()))
+                found.append(Found(key, said if said.is_final else await self._current(row), row))
+            elif key in used:
+                found.append(Found(key, used[key].verdict, None))
+        return found
+
+    async def _current(self, row: store.Row) -> Verdict:
+        """Return the ledger's status of a stored payment."""
+        (message,) = await asyncio.to_thread(unsealed, self.vault, [(row.people, row.sealed)])
+        if message is not None:
+            return await self.paying.status((row, message)) or _NOT_ON_LEDGER
+        earlier = (await self.ledger.before.among([row.key])).get(row.key)
+        return _NOT_ON_LEDGER if earlier is None else earlier.verdict
 
 
 def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
     """Return what the answer to a payment says; PDNG if there is none."""
     for _, content in answers:
-        (answer,) = read([content])
-        if isinstance(answer.content, StatusReport):
-            said = answer.content.payments[0]
-            why = said.reasons[0] if said.reasons else Reason(None, ())
-            return Verdict(said.status or OPEN, why.code, "".join(why.texts) or None)
+        if (said := status_in(content)) is not None:
+            return Verdict(*said)
     return Verdict(OPEN)
 
 

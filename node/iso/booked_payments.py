@@ -2,16 +2,20 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from sqlalchemy import select, true
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.places import Place, place_at
 from tallystick.node.books.snapshot import Look
 from tallystick.node.books.tables import id_end
 
 SAME_ID_MAX = 100
 """Payments looked at for one id: any account may use it."""
+_LEAVE_THE_ID = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
+"""A transaction that is rejected for one of these reasons does not use its id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,3 +62,45 @@ def settled(look: Look, ids: Sequence[bytes], paid_by: bytes | None = None) -> l
         .limit(SAME_ID_MAX)
     )
     return [Booked(*row) for row in found]
+
+
+class IdUse(NamedTuple):
+    """The outcome of the transaction that used an id."""
+
+    status: int
+    reason: int
+    position: int
+    payee: bytes | None
+    asset: str | None
+    amount_minor: int | None
+    request: bytes | None
+
+
+def use_of_id(look: Look, account: bytes, id_: bytes) -> IdUse | None:
+    """Return the settled outcome under an account's id, or else the newest one that used the id."""
+    payments, assets = look.tables.payments.c, look.tables.assets.c
+    payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
+    found = look.connection.execute(
+        select(
+            payments.status,
+            payments.reason,
+            payments.position,
+            payee.c.account,
+            assets.code,
+            payments.amount_minor,
+            payments.request,
+        )
+        .select_from(look.tables.payments)
+        .join(payer, payer.c.number == payments.payer)
+        .outerjoin(payee, payee.c.number == payments.payee)
+        .outerjoin(look.tables.assets, assets.number == payments.asset)
+        .where(
+            payments.id_end == id_end(id_),
+            payments.id == id_,
+            payer.c.account == account,
+            payments.reason.not_in([reason.number for reason in _LEAVE_THE_ID]),
+        )
+        .order_by(payments.status != int(Status.SETTLED), payments.position.desc())
+        .limit(1)
+    ).one_or_none()
+    return None if found is None else IdUse(*found)

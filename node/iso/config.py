@@ -63,6 +63,10 @@ class IsoConfig:
     """Seconds for which a signed payment may be ordered."""
     give_up_s: int = 3_600
     """Seconds after which a payment that provably has not settled is rejected, and not tried again."""
+    may_wait: bool = False
+    """A payment that exceeds a limit is held for manual review where the network allows it."""
+    hold_for_s: int = 0
+    """Seconds after which a held payment expires; 0: as late as the network allows."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
 
 
@@ -90,6 +94,10 @@ def _wrong(config: IsoConfig) -> list[str]:
         faults.append(f"account: {config.account!r} is not an account (40 hex digits)")
     times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s")
     faults += [f"{name} is less than 1" for name in times if getattr(config, name) < 1]
+    if config.hold_for_s < 0:
+        faults.append("hold_for_s must not be negative")
+    if config.hold_for_s and not config.may_wait:
+        faults.append("hold_for_s has no effect without may_wait = true")
     host, colon, port = config.listen.rpartition(":")
     if config.listen and not (host and colon and port.isdecimal() and int(port) < 65_536):
         faults.append(f"listen: {config.listen!r} is not HOST:PORT")

@@ -1,7 +1,8 @@
-"""Finds out whether a payment's id was used on the ledger, by a process that this store does not remember.
+"""Looks up which transaction has used a payment's id on the ledger.
 
-A store that was put back from a backup, or from which somebody was erased, has lost payments that have settled. So this is asked before a
-payment is signed, refused or taken back. Not here: what is answered then (`paying`, `asking`).
+The ledger gives an id to one transaction, so that transaction decides the payment's status. The
+store cannot: it may have been restored from a backup, or have lost a message to an erasure. The
+gateway therefore asks here before it pays, refuses, cancels or reports a payment.
 """
 
 import asyncio
@@ -9,13 +10,27 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.ids import PaymentId
-from tallystick.node.books.places import Place
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.faults import Refused, present
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reasons import BY_NUMBER
+from tallystick.network.wire.transactions import MovesMoney
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.node.books.places import Place, place_at
 from tallystick.node.books.snapshot import Books, Look
-from tallystick.node.iso.booked_payments import settled
-from tallystick.node.iso.verdicts import OPEN, REJECTED, SETTLED, TOO_LATE, Verdict, rejected
+from tallystick.node.iso.booked_payments import use_of_id
+from tallystick.node.iso.verdicts import (
+    HELD,
+    OPEN,
+    REJECTED,
+    SETTLED,
+    TOO_LATE,
+    Verdict,
+    refusal_in,
+    rejected,
+)
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.markers import note_of
 from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.errors import Unreachable, WalletError
 from tallystick.wallet.used_ids import NoOutcome
@@ -33,65 +48,100 @@ _BOOKS_BEHIND: Final = Verdict(
 
 @dataclass(frozen=True, slots=True)
 class Earlier:
-    """The payment that has used an id."""
+    """The transaction that has used an id."""
 
     verdict: Verdict
-    """What became of it. PDNG also if nobody can tell whether there was one; then the rest is None."""
+    """Its status. PDNG also if it is unknown whether the id was used; the other fields are then
+    empty."""
     payee: bytes | None = None
     asset: str | None = None
     amount_minor: int | None = None
+    note: bytes = b""
+    """The note, if the transaction is a marker (`wallet.core.markers`)."""
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the lookup failed, so that the id may or may not be used."""
+        return not (self.verdict.is_final or self.verdict.is_held)
 
 
 class PaidBefore:
-    """Asks for the account of one wallet."""
+    """Looks up ids with the token of one wallet."""
 
     def __init__(self, wallet: Wallet, books: Books) -> None:
         """`books`: the bank's own, which are asked where nodes have pruned their old blocks and the network names no books."""
         self._wallet = wallet
         self._books = books
 
-    async def among(self, ids: Sequence[bytes]) -> dict[bytes, Earlier]:
-        """Return the earlier payment of each id that was used or may have been. All other ids were never used."""
+    async def among(
+        self, ids: Sequence[bytes], account: AccountId | None = None
+    ) -> dict[bytes, Earlier]:
+        """Return the transaction of each id that was used or may have been.
+
+        All other ids were never used. `account` defaults to the wallet's own.
+        """
         wallet = self._wallet
-        left = sorted(await perhaps_used(wallet.endpoints, wallet.checker, wallet.account, ids))
+        account = account or wallet.account
+        left = sorted(await perhaps_used(wallet.endpoints, wallet.checker, account, ids))
         found: dict[bytes, Earlier] = {}
         for at in range(0, len(left), TOGETHER):
             some = left[at : at + TOGETHER]
-            ends = await asyncio.gather(*map(self._one, some))
+            ends = await asyncio.gather(*(self._one(account, id_) for id_ in some))
             for id_, end in zip(some, ends, strict=True):
                 if end is not None:
-                    found[id_] = _unknown(end) if isinstance(end, WalletError) else end
+                    found[id_] = unknown(end.sentence) if isinstance(end, WalletError) else end
             if silent := next((end for end in ends if isinstance(end, Unreachable)), None):
-                return found | dict.fromkeys(left[at + TOGETHER :], _unknown(silent))
+                return found | dict.fromkeys(left[at + TOGETHER :], unknown(silent.sentence))
         return found
 
-    async def _one(self, id_: bytes) -> Earlier | WalletError | None:
-        wallet = self._wallet
+    async def _one(self, account: AccountId, id_: bytes) -> Earlier | WalletError | None:
         try:
-            found = await wallet.used_ids.outcome_ever(wallet.account, PaymentId(id_), ASK_S)
+            found = await self._wallet.used_ids.outcome_ever(account, PaymentId(id_), ASK_S)
         except WalletError as error:
             return error
         if not isinstance(found, NoOutcome):
-            return Earlier(verdict_on(found), found.payee, found.asset, found.amount_minor)
+            return earlier_of(found)
         if found.ever:
             return None
         try:
-            return await self._books.ask(self._booked, id_)
+            return await self._books.ask(self._booked, account, id_)
         except Refused:
             return Earlier(_BOOKS_BEHIND)
 
-    def _booked(self, look: Look, id_: bytes) -> Earlier | None:
-        """Return what has settled under an id by the bank's books. What they lack must be so new that the ledger still keeps its id."""
+    def _booked(self, look: Look, account: AccountId, id_: bytes) -> Earlier | None:
+        """Look the id up in the bank's books.
+
+        They may lack only blocks so recent that the ledger still reserves their ids.
+        """
         wallet = self._wallet
-        for each in settled(look, [id_], wallet.account):
-            verdict = Verdict(SETTLED, entry=str(each.place))
-            return Earlier(verdict, each.payee, each.asset, each.amount_minor)
-        behind_ms = wallet.now_ms() - look.as_of.time_ms
-        return Earlier(_BOOKS_BEHIND) if behind_ms > wallet.terms.max_validity_ms // 2 else None
+        use = use_of_id(look, account, id_)
+        if use is None:
+            behind_ms = wallet.now_ms() - look.as_of.time_ms
+            is_behind = behind_ms > wallet.terms.max_validity_ms // 2
+            return Earlier(_BOOKS_BEHIND) if is_behind else None
+        note = (use.request or b"") if use.payee == account else b""
+        if use.status == Status.SETTLED:
+            verdict = Verdict(SETTLED, entry=str(place_at(use.position)))
+        elif use.status in (Status.HELD, Status.QUEUED):
+            verdict = HELD
+        else:
+            verdict = refusal_in(note) or rejected(BY_NUMBER[use.reason])
+        return Earlier(verdict, use.payee, use.asset, use.amount_minor, note)
 
 
-def _unknown(error: WalletError) -> Earlier:
-    return Earlier(Verdict(OPEN, None, error.sentence))
+def unknown(why: str) -> Earlier:
+    """Return the result for an id whose use could not be determined."""
+    return Earlier(Verdict(OPEN, None, why))
+
+
+def earlier_of(outcome: ReceiptOutcome) -> Earlier:
+    """Describe the transaction of an outcome that has a receipt."""
+    signed = decode(present(outcome.receipt, "an outcome has no receipt").transaction)
+    note = note_of(signed)
+    verdict = refusal_in(note) or verdict_on(outcome)
+    if not isinstance(signed, MovesMoney):
+        return Earlier(verdict)
+    return Earlier(verdict, signed.creditor, signed.asset, signed.amount_minor, note)
 
 
 def verdict_on(outcome: ReceiptOutcome) -> Verdict:
@@ -106,4 +156,4 @@ def verdict_on(outcome: ReceiptOutcome) -> Verdict:
         case Expired():
             return Verdict(REJECTED, TOO_LATE, outcome.reason.sentence)
         case Interim():
-            return Verdict(OPEN, None, outcome.reason.sentence)
+            return HELD

@@ -1,46 +1,70 @@
-"""Pays messages: finds the payee's account, hands the message to his bank, signs, keeps the bytes, sends them, and says what became of them.
+"""Pays messages: routes them, hands them to the payee's bank, signs, stores and submits them.
 
-The order counts. First the ledger is asked whether it was paid before. A payment is signed only when the payee's bank keeps its message, and sent only when the store has its bytes. After a crash the same
-bytes are sent again. Nothing is called rejected unless the ledger says so, or unless it provably never was ordered.
+Every final verdict is read from the transaction that has the payment's id on the ledger: the
+payment itself, or the marker with which the gateway refuses it (`refusals`). The ledger gives an id
+to one transaction, so no restart or restore of the store can produce a second, different verdict.
+
+A payment is signed only after the payee's bank has stored its message, and submitted only after
+the store has its signed bytes.
 """
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from tallystick.network.iso20022.answers import Writer
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.tree import Amount
-from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
+from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, Return
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.faults import OperationalError, broken
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions import MovesMoney
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.amounts import amount_of
+from tallystick.node.iso.booked_payments import Booked
 from tallystick.node.iso.forwarding import transfer_of
-from tallystick.node.iso.paid_before import Earlier, PaidBefore, verdict_on
+from tallystick.node.iso.ids import keys_of
+from tallystick.node.iso.paid_before import TOGETHER, Earlier, PaidBefore, verdict_on
 from tallystick.node.iso.passing.handing import Handed, NotHanded
-from tallystick.node.iso.tables import State
-from tallystick.node.iso.verdicts import BANK_SILENT, OPEN, OTHER_CONTENT, SETTLED, Verdict, refused
+from tallystick.node.iso.refusals import Refusals
+from tallystick.node.iso.returns import Returns
+from tallystick.node.iso.signing import Signing
+from tallystick.node.iso.verdicts import (
+    BANK_SILENT,
+    HELD,
+    OPEN,
+    OTHER_CONTENT,
+    SETTLED,
+    TOO_LATE,
+    UNKNOWN_CURRENCY,
+    Verdict,
+    refusal_in,
+    refused,
+)
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core import build
-from tallystick.wallet.core.outcomes import Expired, FinalOutcome, Rejected, is_final
+from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
 from tallystick.wallet.core.signed import Signed, unseal
-from tallystick.wallet.errors import OutcomeUnknown, WalletError
+from tallystick.wallet.errors import Held, NotTaken, WalletError
 
 SEND_S: Final = 30.0
 """For so long one call asks for outcomes. What has none then is asked for again later."""
-PROVE_S: Final = 2.0
-"""For so long one call asks for the proof that an overdue payment was never ordered."""
 LOOK_S: Final = 0.5
 """How often the outcomes that are known already are told, while others are waited for."""
 
 Paid = tuple[store.Row, Message]
+Verdicts = dict[int, Verdict]
+"""Verdicts by the number of the payment's row."""
+Report = Callable[[Verdicts], None]
+
+_NOT_AUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
+"""The ledger rejects a transaction for these reasons without giving it the id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +74,12 @@ class Route:
     payee: AccountId
     bank: int
     """The payee's; ours for payments within the bank."""
+    instructed: Agent | None = None
+    """For a customer's order, the bank that is paid."""
+    creditor_agent: Agent | None = None
+    """For a customer's order that names no bank of the payee, the one that the directory gives."""
+    original: Booked | None = None
+    """For a return, the payment that is returned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,14 +91,6 @@ class Sending:
     amount: Amount
     route: Route
     root: bytes = ZERO
-
-
-class Verdicts(NamedTuple):
-    """What is known of some payments, by the numbers of their rows."""
-
-    said: dict[int, Verdict]
-    unsigned: bool = False
-    """They hold only for payments that nobody has signed."""
 
 
 class Routing(Protocol):
@@ -85,103 +107,232 @@ class Handing(Protocol):
     async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]: ...
 
 
+@dataclass(frozen=True, slots=True)
+class Ledger:
+    """The operations on the ledger that `Paying` uses."""
+
+    wallet: Wallet
+    before: PaidBefore
+    refusals: Refusals
+    returns: Returns
+    signing: Signing
+
+
 class Paying:
     """Pays from one account."""
 
     def __init__(
         self,
-        wallet: Wallet,
+        ledger: Ledger,
         database: Database,
-        before: PaidBefore,
         routing: Routing,
         handing: Handing | None,
+        bank: int,
         by: Writer,
         zone: tzinfo,
         give_up_ms: int,
-        valid_for_ms: int,
     ) -> None:
-        """`handing` None: messages are not handed over. `by`: our bank. `zone`: in which the network's days begin.
-        `give_up_ms`: after which a payment that never left is rejected."""
-        self._wallet = wallet
+        """Set up payments for the bank with the number `bank` and the identifiers `by`.
+
+        Args:
+            handing: None if messages are not handed to other banks.
+            zone: The time zone in which the network's days begin.
+            give_up_ms: The age at which a payment that has not reached the ledger is refused.
+        """
+        self._ledger = ledger
+        self._wallet = ledger.wallet
         self._database = database
-        self._before = before
         self._routing = routing
         self._handing = handing
+        self._own_bank = bank
         self._by = by
         self._zone = zone
         self._give_up_ms = give_up_ms
-        self._valid_for_ms = valid_for_ms
-        self._own_bank = bank_of(wallet)
 
-    async def pay(self, payments: Sequence[Paid]) -> AsyncIterator[Verdicts]:
-        """Pay messages that are released, and go on with those that were signed before. Yields verdicts by the row's number as they come; a
-        payment without one, or with one that is not final, has to be given here again later."""
-        fresh = [each for each in payments if each[0].state is State.RELEASED]
-        signed = {
-            row.number: unseal(row.signed, self._wallet.digester)
-            for row, _ in payments
-            if row.signed is not None
+    async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
+        """Pay new messages, continue with signed ones, and yield verdicts as they become known.
+
+        The caller passes a payment again later unless it has received a final verdict for it.
+        """
+        # Deadlines count from before the lookup, so the ledger still reserves any id used since.
+        asked_ms = self._wallet.now_ms()
+        used = await self._lookup(payments)
+        known, fresh, signed = [], [], []
+        for row, message in payments:
+            earlier = used.get(row.key)
+            if earlier is not None and not (earlier.is_unknown and row.signed):
+                known.append((row, message))
+            elif row.signed is None:
+                fresh.append((row, message))
+            elif earlier is None and not self._has_our_signature(row.signed):
+                await self._database.keep(store.unsign, row.number, row.signed, asked_ms)
+                fresh.append((replace(row, signed=None), message))
+            else:
+                signed.append((row, message))
+        if known:
+            yield await self._verdicts(known, used)
+        by_bank, refusals = await self._routed(fresh)
+        reports = asyncio.Queue[Verdicts | None]()
+        report = reports.put_nowait
+        # Each bank's payments proceed on their own, so a slow bank delays no others.
+        jobs = [self._pay_to(bank, some, asked_ms, report) for bank, some in by_bank.items()]
+        jobs.append(self._refuse(refusals, asked_ms, report))
+        jobs.append(self._submit(signed, report, is_repeat=True))
+        running = asyncio.create_task(_run_all(jobs))
+        running.add_done_callback(lambda _: reports.put_nowait(None))
+        try:
+            while (verdicts := await reports.get()) is not None:
+                yield verdicts
+            running.result()
+        finally:
+            running.cancel()
+
+    async def status(self, payment: Paid) -> Verdict | None:
+        """Return a payment's status on the ledger, or None if its id is unused."""
+        row, _ = payment
+        used = await self._lookup([payment])
+        return (await self._verdicts([payment], used))[row.number] if used else None
+
+    async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
+        """Use up these payment ids unless they are used, and return those that now are."""
+        used = await self._ledger.refusals.refuse(refusals)
+        return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
+
+    async def _lookup(self, payments: Sequence[Paid]) -> dict[bytes, Earlier]:
+        """Return the transactions under these payments' ids, by the key of the payment's row.
+
+        Earlier releases derived another id from an order without a UETR. That id counts too,
+        unless the store has a message under it, which is then a different order.
+        """
+        aliases = {
+            (row.key, alias)
+            for row, message in payments
+            if message.order
+            for alias in keys_of(message)
+            if alias != row.key
         }
-        earlier = frozenset(signed)
-        if fresh:
-            # The deadline counts from before the question: the ledger refuses whatever is paid under these ids since.
-            now_ms = self._wallet.now_ms()
-            sendings, verdicts = await self._routed(fresh)
-            sendings, held = await self._handed(sendings, now_ms + self._valid_for_ms)
-            yield Verdicts(verdicts | held, unsigned=True)
-            new = await asyncio.to_thread(self._signed, sendings, now_ms)
-            raws = {number: each.raw for number, each in new.items()}
-            gone = await self._database.keep(store.sign, raws)
-            signed |= {number: each for number, each in new.items() if number not in gone}
-        paid = {each[0].number: each for each in payments}
-        async for ends in self._sent(signed, earlier):
-            yield Verdicts({n: await self._verdict(paid[n], signed[n], e) for n, e in ends.items()})
+        others = {alias for _, alias in aliases}
+        if others:
+            others -= (await self._database.read(store.found, others)).keys()
+        keys = {row.key for row, _ in payments}
+        found = await self._ledger.before.among([*keys, *others])
+        used = {key: found[alias] for key, alias in aliases if alias in others and alias in found}
+        return used | {key: found[key] for key in keys if key in found}
 
-    async def _routed(self, fresh: Sequence[Paid]) -> tuple[list[Sending], dict[int, Verdict]]:
-        """Return the payments that may be made, and what is said of the others. What was paid before is never refused."""
-        before = await self._before.among([row.key for row, _ in fresh])
-        routes = await self._routing.routes([message for _, message in fresh])
-        sendings, verdicts = [], {}
-        for (row, message), route in zip(fresh, routes, strict=True):
-            amount = amount_of(message, self._wallet.terms.exponents)
-            if row.key in before:
-                verdicts[row.number] = _as_before(before[row.key], amount, route)
-            elif not _is_ours(message, self._by):
-                verdicts[row.number] = refused("AGNT", "Another bank instructs this payment.")
-            elif isinstance(route, Verdict):
-                verdicts[row.number] = route
-            elif isinstance(amount, Verdict):
-                verdicts[row.number] = amount
-            elif route.payee == self._wallet.account:
-                verdicts[row.number] = refused("AC03", RejectReason.SAME_ACCOUNT.sentence)
+    def _has_our_signature(self, raw: bytes) -> bool:
+        """Return False for bytes that were signed with a key that has been replaced since."""
+        signer = self._wallet.signer
+        return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
+
+    async def _verdicts(self, payments: Sequence[Paid], used: Mapping[bytes, Earlier]) -> Verdicts:
+        """Return the verdicts that follow from the transactions under these payments' ids."""
+        verdicts: Verdicts = {}
+        unsigned = []
+        for row, message in payments:
+            earlier = used[row.key]
+            if earlier.is_unknown or refusal_in(earlier.note):
+                verdicts[row.number] = earlier.verdict
+            elif row.signed is not None:
+                verdicts[row.number] = _as_before(earlier, *_money_in(row.signed))
             else:
-                sendings.append(Sending(row, message, amount, route))
-        return sendings, verdicts
+                unsigned.append((row, message))
+        for row, _, route, amount in await self._resolved(unsigned):
+            payee = route.payee if isinstance(route, Route) else None
+            verdicts[row.number] = _as_before(used[row.key], amount, payee)
+        return verdicts
 
-    async def _handed(
-        self, sendings: Sequence[Sending], until_ms: int
-    ) -> tuple[list[Sending], dict[int, Verdict]]:
-        """Give each message to the payee's bank. Returns the payments that may be signed, and what is said of the others."""
+    async def _resolved(
+        self, payments: Sequence[Paid]
+    ) -> list[tuple[store.Row, Message, Route | Verdict, Amount | Verdict]]:
+        """Return each payment with its route and its amount in the ledger's current assets."""
+        if not payments:
+            return []
+        wallet, messages = self._wallet, [message for _, message in payments]
+        amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
+        if any(isinstance(it, Verdict) and it.reason == UNKNOWN_CURRENCY for it in amounts):
+            try:
+                await wallet.learn_assets()
+            except WalletError as error:
+                raise OperationalError(f"cannot read the assets: {error.sentence}") from None
+            amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
+        routes = await self._routing.routes(messages)
+        return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
+
+    async def _routed(
+        self, fresh: Sequence[Paid]
+    ) -> tuple[dict[int, list[Sending]], list[tuple[Paid, Verdict]]]:
+        """Return the payments that may be made, by the payee's bank, and why the others may not."""
         by_bank: dict[int, list[Sending]] = defaultdict(list)
-        ready: list[Sending] = []
-        for each in sendings:
-            if self._handing is None or each.route.bank == self._own_bank:
-                ready.append(each)
+        others = []
+        for row, message, route, amount in await self._resolved(fresh):
+            if not _is_ours(message, self._by):
+                why = refused("AGNT", "Another bank instructs this payment.")
+            elif isinstance(route, Verdict):
+                why = route
+            elif isinstance(amount, Verdict):
+                why = amount
+            elif route.payee == self._wallet.account:
+                why = refused("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:
-                by_bank[each.route.bank].append(each)
-        held: dict[int, Verdict] = {}
-        if self._handing is None or not by_bank:
-            return ready, held
-        answers = await asyncio.gather(
-            *(self._hand(self._handing, bank, some, until_ms) for bank, some in by_bank.items())
+                by_bank[route.bank].append(Sending(row, message, amount, route))
+                continue
+            others.append(((row, message), why))
+        if by_bank:
+            await self._ledger.signing.check_level()
+        return by_bank, others
+
+    async def _refuse(
+        self, stopped: Sequence[tuple[Paid, Verdict]], asked_ms: int, report: Report
+    ) -> None:
+        """Report why payments are not made; a final refusal only once the ledger has it."""
+        report({row.number: why for (row, _), why in stopped if not why.is_final})
+        final = [(paid, why) for paid, why in stopped if why.is_final]
+        used = await self._ledger.refusals.record(
+            {row.key: why for (row, _), why in final}, asked_ms
         )
-        for some, roots in zip(by_bank.values(), answers, strict=True):
-            for each, root in zip(some, roots, strict=True):
-                if isinstance(root, NotHanded):
-                    held[each.row.number] = self._not_given(each.row, root)
+        report(await self._verdicts([paid for paid, _ in final], used))
+
+    async def _pay_to(
+        self, bank: int, sendings: Sequence[Sending], asked_ms: int, report: Report
+    ) -> None:
+        """Pay new messages to one bank."""
+        ready, stopped = await self._reserved(sendings)
+        if self._handing is not None and bank != self._own_bank and ready:
+            until_ms = asked_ms + self._ledger.signing.validity_ms
+            roots = await self._hand(self._handing, bank, ready, until_ms)
+            handed = list(zip(ready, roots, strict=True))
+            ready = [replace(each, root=root) for each, root in handed if isinstance(root, bytes)]
+            stopped += [
+                ((each.row, each.message), self._not_given(each.row, why))
+                for each, why in handed
+                if isinstance(why, NotHanded)
+            ]
+        raws = await asyncio.to_thread(self._signed, ready, asked_ms)
+        gone = await self._database.keep(store.sign, raws) if raws else set()
+        signed = [
+            (replace(each.row, signed=raws[each.row.number]), each.message)
+            for each in ready
+            if each.row.number not in gone
+        ]
+        await _run_all([self._refuse(stopped, asked_ms, report), self._submit(signed, report)])
+
+    async def _reserved(
+        self, sendings: Sequence[Sending]
+    ) -> tuple[list[Sending], list[tuple[Paid, Verdict]]]:
+        """Reserve the amounts of returns. Returns what may be paid, and why the rest may not."""
+        ready = [each for each in sendings if each.route.original is None]
+        returns = [(each, each.route.original) for each in sendings if each.route.original]
+        stopped = []
+        for at in range(0, len(returns), TOGETHER):
+            some = returns[at : at + TOGETHER]
+            reserve = self._ledger.returns.reserve
+            ends = await asyncio.gather(*(reserve(it.row.key, of, it.amount) for it, of in some))
+            for (each, _), why in zip(some, ends, strict=True):
+                if why is None:
+                    ready.append(each)
                 else:
-                    ready.append(Sending(each.row, each.message, each.amount, each.route, root))
-        return ready, held
+                    stopped.append(((each.row, each.message), why))
+        return ready, stopped
 
     async def _hand(
         self, handing: Handing, bank: int, sendings: Sequence[Sending], until_ms: int
@@ -211,12 +362,13 @@ class Paying:
             message: Message | NotHanded = each.message
             if each.message.order:
                 came = datetime.fromtimestamp(each.row.came_ms / 1_000, self._zone)
-                message = transfer_of(each.message, self._by, each.row.key, came)
+                agents = each.route.instructed, each.route.creditor_agent
+                message = transfer_of(each.message, self._by, each.row.key, came, *agents)
             found.append(message)
         return found
 
     def _not_given(self, row: store.Row, why: NotHanded) -> Verdict:
-        """Nothing was signed, so a refusal is proven as soon as no further attempt is made."""
+        """Return the verdict on a payment whose message the payee's bank does not have."""
         if why.is_final:
             return refused(why.code, why.sentence)
         if self._is_late(row):
@@ -225,110 +377,107 @@ class Paying:
             OPEN, None, f"The payee's bank has not taken the message yet: {why.sentence}"
         )
 
-    def _signed(self, sendings: Sequence[Sending], now_ms: int) -> dict[int, Signed]:
-        """Sign payments. Their bytes never change from here on."""
-        wallet = self._wallet
-        signed = {}
-        for each in sendings:
-            envelope = build.envelope_of(
-                wallet.terms,
-                wallet.account,
-                PaymentId(each.row.key),
-                now_ms,
-                self._valid_for_ms,
-                each.root,
-            )
-            amount = each.amount
-            draft = Transfer(
-                *envelope,
-                creditor=each.route.payee,
-                asset=amount.currency,
-                amount_minor=amount.minor,
-            )
-            signed[each.row.number] = wallet.sign(draft)
-        return signed
+    def _signed(self, sendings: Sequence[Sending], now_ms: int) -> dict[int, bytes]:
+        """Sign payments, and return their bytes by row number."""
+        sign = self._ledger.signing.sign
+        return {
+            it.row.number: sign(it.row.key, it.route.payee, it.amount, it.root, now_ms).raw
+            for it in sendings
+        }
 
-    async def _sent(
-        self, signed: Mapping[int, Signed], earlier: frozenset[int]
-    ) -> AsyncIterator[dict[int, FinalOutcome | WalletError]]:
-        """Send bytes that the store has. Yields outcomes by number while others are waited for."""
-        numbers, ends = list(signed), dict[int, FinalOutcome | WalletError]()
-        if not numbers:
+    async def _submit(
+        self, payments: Sequence[Paid], report: Report, is_repeat: bool = False
+    ) -> None:
+        """Submit the bytes that the store has, and report each outcome without awaiting the rest."""
+        if not payments:
             return
-
-        def ended(position: int, end: FinalOutcome | WalletError) -> None:
-            ends[numbers[position]] = end
-
+        signed = await asyncio.to_thread(self._unsealed, payments)
+        ends: dict[int, ReceiptOutcome | WalletError] = {}
         sending = asyncio.create_task(
             self._wallet.submit_many(
-                [signed[number] for number in numbers],
-                sent_before=frozenset(n for n, each in enumerate(numbers) if each in earlier),
+                signed,
+                sent_before=frozenset(range(len(signed)) if is_repeat else ()),
                 timeout_s=SEND_S,
-                ended=ended,
+                ended=ends.__setitem__,
+                wait="ordered",
             )
         )
         try:
-            while not sending.done():
+            while ends or not sending.done():
                 await asyncio.wait([sending], timeout=LOOK_S)
-                some = dict(ends)
+                some = [(payments[position], end) for position, end in ends.items()]
                 ends.clear()
-                if some:
-                    yield some
+                report(await self._outcomes(some))
             sending.result()
         finally:
             sending.cancel()
 
-    async def _verdict(
-        self, paid: Paid, signed: Signed, end: FinalOutcome | WalletError
-    ) -> Verdict:
-        """Return what the end of these bytes means for their payment. Other bytes may have settled under its id."""
-        row, _ = paid
-        if isinstance(end, Expired) and end.receipt is None and end.absence is None:
-            end = await self._proven(signed)
-        if isinstance(end, WalletError):
-            return Verdict(OPEN, None, f"It is not known yet whether it settles: {end.sentence}")
-        if isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN:
-            unknown = Verdict(OPEN, None, "Its id was used before, and nobody shows what for.")
-            return await self._of_other_bytes(paid) or unknown
-        if not isinstance(end, Expired) or end.receipt is not None:
-            return verdict_on(end)
-        if self._is_late(row):
-            return await self._of_other_bytes(paid) or verdict_on(end)
-        await self._database.keep(store.unsign, row.number, signed.raw, self._wallet.now_ms())
-        return Verdict(OPEN, None, "The payment was not ordered in time, and is sent anew.")
+    def _unsealed(self, payments: Sequence[Paid]) -> list[Signed]:
+        return [unseal(row.signed or b"", self._wallet.digester) for row, _ in payments]
 
-    async def _proven(self, signed: Signed) -> FinalOutcome | WalletError:
-        """Return the outcome of overdue bytes once more, if possible with the proof that they were never ordered."""
-        try:
-            proven = await self._wallet.resolve(
-                signed.reference, transaction=signed, timeout_s=PROVE_S
-            )
-        except WalletError as error:
-            return error
-        return proven if is_final(proven) else OutcomeUnknown("It is overdue.", signed.reference)
-
-    async def _of_other_bytes(self, paid: Paid) -> Verdict | None:
-        """Return the verdict that follows from another transaction under a payment's id; None if there was none."""
-        row, message = paid
-        earlier = (await self._before.among([row.key])).get(row.key)
-        if earlier is None:
-            return None
-        (route,) = await self._routing.routes([message])
-        return _as_before(earlier, amount_of(message, self._wallet.terms.exponents), route)
+    async def _outcomes(
+        self, ends: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
+    ) -> Verdicts:
+        """Return what the results of submitted bytes mean for their payments."""
+        verdicts: Verdicts = {}
+        taken, abandoned = [], []
+        for paid, end in ends:
+            row, _ = paid
+            reason = end.reason if isinstance(end, Rejected) else None
+            is_void = reason in _NOT_AUTHORISED or (isinstance(end, Expired) and not end.receipt)
+            if (is_void or isinstance(end, NotTaken)) and self._is_late(row):
+                abandoned.append(paid)
+            elif isinstance(end, Held):
+                verdicts[row.number] = HELD
+            elif isinstance(end, WalletError):
+                text = f"It is not known yet whether it settles: {end.sentence}"
+                verdicts[row.number] = Verdict(OPEN, None, text)
+            elif is_void:
+                now_ms = self._wallet.now_ms()
+                await self._database.keep(store.unsign, row.number, row.signed or b"", now_ms)
+                text = "The ledger did not execute the payment, so it is signed again."
+                verdicts[row.number] = Verdict(OPEN, None, text)
+            elif reason is RejectReason.ID_TAKEN:
+                taken.append(paid)
+            else:
+                verdicts[row.number] = verdict_on(end)
+        too_late = refused(TOO_LATE, "The payment did not reach the ledger in time.")
+        used = await self._ledger.refusals.refuse({row.key: too_late for row, _ in abandoned})
+        used |= await self._ledger.before.among([row.key for row, _ in taken])
+        shown = [paid for paid in (*abandoned, *taken) if paid[0].key in used]
+        return verdicts | await self._verdicts(shown, used)
 
     def _is_late(self, row: store.Row) -> bool:
         return self._wallet.now_ms() - row.came_ms > self._give_up_ms
 
 
-def _as_before(earlier: Earlier, amount: Amount | Verdict, route: Route | Verdict) -> Verdict:
-    """Return the verdict on a message whose id was used. The directory may have changed since, so another payee proves no other payment."""
+async def _run_all(jobs: Sequence[Coroutine[object, object, None]]) -> None:
+    """Run jobs concurrently to their ends, then raise the first error if there was one."""
+    for end in await asyncio.gather(*jobs, return_exceptions=True):
+        if isinstance(end, BaseException):
+            raise end
+
+
+def _money_in(raw: bytes) -> tuple[Amount, bytes]:
+    """Return the amount and the payee of a signed payment."""
+    signed = decode(raw)
+    if not isinstance(signed, MovesMoney):
+        broken("the store holds signed bytes that are not a payment")
+    return Amount(signed.asset, signed.amount_minor), signed.creditor
+
+
+def _as_before(earlier: Earlier, amount: Amount | Verdict, payee: bytes | None) -> Verdict:
+    """Return the verdict on a message whose id a payment has used.
+
+    The directory of payees may have changed since, so another payee does not prove that it was
+    another payment.
+    """
     if not earlier.verdict.is_final:
         return earlier.verdict
     asked = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
     if asked != (earlier.asset, earlier.amount_minor):
         return refused(OTHER_CONTENT, "Another payment was made under this UETR, and counts.")
-    to_payee = isinstance(route, Route) and route.payee == earlier.payee
-    if to_payee or earlier.verdict.status != SETTLED:
+    if payee == earlier.payee or earlier.verdict.status != SETTLED:
         return earlier.verdict
     account = (earlier.payee or b"").hex()
     text = f"Do not pay again: this UETR and amount have settled, to {account}. The directory of payees does not lead there."
@@ -342,10 +491,3 @@ def _is_ours(message: Message, by: Writer) -> bool:
         return True
     said, ours = content.instructing.bic, by.bic
     return not said or not ours or said[:8] == ours[:8]
-
-
-def bank_of(wallet: Wallet) -> int | None:
-    """The bank whose key the wallet has."""
-    key = None if wallet.signer is None else wallet.signer.key
-    banks = (each for each in wallet.network.genesis.participants if key in each.keys)
-    return next((each.id for each in banks), None)

@@ -5,18 +5,19 @@ import ctypes
 import fcntl
 import os
 import signal
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 import uvloop
 from aiohttp import web
 from prometheus_client import CollectorRegistry
-from sqlalchemy import Connection
 
 from tallystick.network.iso20022.answers import Writer
 from tallystick.network.wire.faults import OperationalError, Refused
@@ -31,31 +32,36 @@ from tallystick.node.api.server import ApiServer
 from tallystick.node.books.config import BooksConfig, database_url
 from tallystick.node.books.config import load_config as load_books
 from tallystick.node.books.credentials import credentials_of
-from tallystick.node.books.database import open_database, write_once_up
-from tallystick.node.books.kept.migrating import migrate
+from tallystick.node.books.database import Database, open_database, write_once_up
 from tallystick.node.books.snapshot import Books, Look
 from tallystick.node.books.time_zones import zone_of
-from tallystick.node.books.writing.generations import begin_books
+from tallystick.node.iso import ownership
 from tallystick.node.iso.answering import Answers
 from tallystick.node.iso.api import VOICE, ApiParts, make_iso_app
 from tallystick.node.iso.asking import Asking
 from tallystick.node.iso.config import IsoConfig
+from tallystick.node.iso.identity import Identity, identify
 from tallystick.node.iso.inbox import Inbox
 from tallystick.node.iso.knowing import StoredMessages
+from tallystick.node.iso.monitor import Monitor
 from tallystick.node.iso.notifying import Notifier
 from tallystick.node.iso.outbox import FolderOutbox
 from tallystick.node.iso.paid_before import PaidBefore
 from tallystick.node.iso.passing.arriving import Arriving
 from tallystick.node.iso.passing.folder import Folder
 from tallystick.node.iso.passing.joining import HubFiles, open_between
-from tallystick.node.iso.paying import Paying, bank_of
+from tallystick.node.iso.paying import Ledger, Paying
+from tallystick.node.iso.refusals import Refusals
 from tallystick.node.iso.reporting import Reporter
+from tallystick.node.iso.returns import Returns
 from tallystick.node.iso.routing import Destinations
+from tallystick.node.iso.signing import Signing, longest_hold_ms
+from tallystick.node.iso.store_setup import prepare_store
 from tallystick.node.iso.taking import Intake
+from tallystick.node.iso.token_file import TokenFile
 from tallystick.node.iso.watching import Watch
 from tallystick.node.iso.working import Parts, Working
 from tallystick.node.people.payees import accounts_for
-from tallystick.node.people.store import bind
 from tallystick.node.people.vault import Vault, open_vault
 from tallystick.node.runtime.process_metrics import ProcessMetrics
 from tallystick.node.runtime.supervisor import tune_collector
@@ -86,6 +92,7 @@ class Hub:
     arriving: Arriving | None
     notifier: Notifier | None
     server: ApiServer
+    monitor: Monitor
 
 
 def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
@@ -118,7 +125,7 @@ async def _live(config: IsoConfig, source: Path, ready: Callable[[str], None]) -
             address = f"{host}:{await hub.server.start(host.strip('[]'), int(port))}"
         tune_collector()
         ready(address)
-        parts = hub.working, hub.inbox, hub.arriving, hub.notifier
+        parts = hub.working, hub.inbox, hub.arriving, hub.notifier, hub.monitor
         runs = [each.run() for each in parts if each is not None]
         works = [asyncio.create_task(each) for each in runs]
         ends = asyncio.create_task(ending.wait())
@@ -146,15 +153,19 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         stack.push_async_callback(database.close)
         wallet = await stack.enter_async_context(_wallet(config, settings))
         genesis = wallet.network.genesis
-        await write_once_up(database, _prepare, vault, genesis)
-        bank = _bank(config, wallet)
+        await write_once_up(database, prepare_store, vault, genesis)
+        books = Books(database, genesis)
+        ledger = _ledger(config, wallet, books)
+        configured = AccountId(bytes.fromhex(config.account)) if config.account else None
+        identity = await identify(wallet, configured, await database.read(ownership.owner))
+        bank, wallet.own_account = identity
+        holder = await stack.enter_async_context(_lease(config, database, wallet, identity))
         by = Writer(
             config.bic or None,
             config.clearing_system or None,
             config.member_id or None,
             config.name or None,
         )
-        books = Books(database, genesis)
         between = None
         if config.hand_over:
             files = HubFiles(config.card, config.card_keys, config.folder / "received")
@@ -168,13 +179,12 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         answers = Answers(database, vault, by, Folder(config.folder / "out"), watch, now_ms)
         routing = Destinations(books, vault, bank, now_ms)
         handing = None if between is None else between.passing
-        times = config.give_up_s * 1_000, config.valid_for_s * 1_000
         zone = zone_of(settings.time_zone)
-        before = PaidBefore(wallet, books)
-        paying = Paying(wallet, database, before, routing, handing, by, zone, *times)
+        give_up_ms = config.give_up_s * 1_000
+        paying = Paying(ledger, database, routing, handing, bank, by, zone, give_up_ms)
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
-        asking = Asking(vault, answers, reporter, before, handing, by, wallet.account)
+        asking = Asking(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
         parts = Parts(database, vault, paying, answers, asking, now_ms)
         working = Working(parts, config.open_after_s * 1_000)
         intake = Intake(database, vault, now_ms, zone)
@@ -182,7 +192,17 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         await answers.begin()
         inbox = Inbox(config.folder / "in", intake, answers, working.call)
         served = ApiParts(
-            bank, database, intake, inbox, answers, working, watch, registry, config.answer_s
+            bank,
+            database,
+            intake,
+            inbox,
+            answers,
+            working,
+            watch,
+            registry,
+            config.answer_s,
+            config.token,
+            asking.status_from_ledger,
         )
         passed = _nowhere if between is None else between.taking.handle
         server = _server(settings, config, source, served, genesis, passed)
@@ -191,19 +211,44 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         if notifier is not None:
             with suppress(OperationalError, Refused):  # it tries again, and says what is wrong
                 await notifier.start()
-        yield Hub(working, inbox, arriving, notifier, server)
+        monitor = Monitor(database, wallet, working, holder, now_ms)
+        yield Hub(working, inbox, arriving, notifier, server, monitor)
 
 
-def _bank(config: IsoConfig, wallet: Wallet) -> int:
-    """Return the bank that pays. `OperationalError` if it could sign no payment with these settings."""
-    bank, most_s = bank_of(wallet), wallet.terms.max_validity_ms // 1_000
-    if bank is None:
-        raise OperationalError(
-            "keystore: its key is no bank's of the genesis document, and the hub pays from a bank's own account"
-        )
-    if config.valid_for_s > most_s:
-        raise OperationalError(f"valid_for_s: this network allows at most {most_s}")
-    return bank
+def _ledger(config: IsoConfig, wallet: Wallet, books: Books) -> Ledger:
+    """Set up the operations on the ledger. `OperationalError` if a validity is too long."""
+    validity_ms = wallet.terms.max_validity_ms
+    valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
+    if valid_for_ms > validity_ms:
+        raise OperationalError(f"valid_for_s: this network allows at most {validity_ms // 1_000}")
+    if config.hold_for_s * 1_000 > longest_ms:
+        raise OperationalError(f"hold_for_s: this network allows at most {longest_ms // 1_000}")
+    hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
+    before = PaidBefore(wallet, books)
+    return Ledger(
+        wallet,
+        before,
+        Refusals(wallet, before, valid_for_ms),
+        Returns(wallet, before),
+        Signing(wallet, valid_for_ms, hold_for_ms),
+    )
+
+
+@asynccontextmanager
+async def _lease(
+    config: IsoConfig, database: Database, wallet: Wallet, identity: Identity
+) -> AsyncIterator[bytes]:
+    """Hold the store's lease, and yield this gateway's name as its holder."""
+    place = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
+    holder = sha256(place).digest()
+    banks = (each.id for each in wallet.network.genesis.participants if each.id != identity.bank)
+    others = {wallet.terms.root_account(bank) for bank in banks}
+    await database.keep(ownership.acquire, identity, others, holder, now_ms())
+    try:
+        yield holder
+    finally:
+        with suppress(OperationalError):  # the lease then expires by itself
+            await database.write(ownership.release, holder)
 
 
 def _notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
@@ -247,16 +292,9 @@ def _wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
     try:
         network = NetworkFile.load(books.network)
         signer = LocalSigner.from_keystore(config.keystore, read_secret_text(config.password))
-        return Wallet(network, signer, config.account or None, read_secret_text(config.token))
+        return Wallet(network, signer, config.account or None, TokenFile(config.token))
     except WalletError as error:
         raise OperationalError(str(error)) from None
-
-
-def _prepare(connection: Connection, vault: Vault, genesis: Genesis) -> None:
-    """Make what is missing of the store, so that the hub may start before the books."""
-    begin_books(connection, genesis)
-    migrate(connection)
-    bind(connection, vault)
 
 
 @contextmanager

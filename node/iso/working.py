@@ -4,7 +4,9 @@ It reads what is due from the store and remembers nothing itself, so another pro
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -15,10 +17,11 @@ from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.answering import Answers
 from tallystick.node.iso.asking import Answered
-from tallystick.node.iso.ids import key_of, pays
+from tallystick.node.iso.ids import key_of, keys_of, pays
 from tallystick.node.iso.paying import Paid, Paying
 from tallystick.node.iso.records import unsealed
-from tallystick.node.iso.verdicts import OTHER_CONTENT, Verdict, refused
+from tallystick.node.iso.tables import State
+from tallystick.node.iso.verdicts import OPEN, OTHER_CONTENT, Verdict, refused
 from tallystick.node.people.vault import Vault
 
 BATCH: Final = 500
@@ -29,6 +32,8 @@ AGAIN_MS: Final = 5_000
 """When a message is looked at again whose end is not known."""
 ASK_MS: Final = 30_000
 """When a recall is looked at again that is not decided."""
+HELD_MS_MAX: Final = 60_000
+"""The longest interval between two lookups of a held payment. It grows with the payment's age."""
 FAULT_MS: Final = 60_000
 """When a message is tried again that an error of ours stopped."""
 LOOK_S: Final = 1.0
@@ -68,8 +73,14 @@ class Working:
         self._open_after_ms = open_after_ms
         self._busy: dict[int, None] = {}
         self._called = asyncio.Event()
-        self.trouble = ""
-        """Why the work rests now."""
+        self._error = ""
+        self.credential_error = ""
+        """Why the nodes refuse the gateway's token or key; empty if they do not."""
+
+    @property
+    def trouble(self) -> str:
+        """Why messages cannot be processed now; empty if they can."""
+        return self.credential_error or self._error
 
     def call(self) -> None:
         """There is something new to do."""
@@ -125,7 +136,7 @@ class Working:
         """One batch. What the world does to it is told, and tried again."""
         try:
             await self._answer(rows)
-            self.trouble = ""
+            self._error = ""
         except (OperationalError, Refused, OSError) as error:
             self._rest(error)
             await asyncio.sleep(TROUBLE_S)
@@ -142,9 +153,9 @@ class Working:
                 self._busy.pop(row.number, None)
 
     def _rest(self, error: Exception) -> None:
-        if self.trouble != str(error):
+        if self._error != str(error):
             log.warning("cannot go on now", why=str(error))
-        self.trouble = str(error)
+        self._error = str(error)
 
     async def _answer(self, rows: Sequence[store.Row]) -> None:
         parts = self._parts
@@ -153,26 +164,44 @@ class Working:
         gone: list[int] = []
         paid: dict[int, Paid] = {}
         asked: list[Paid] = []
-        wrong = []
+        conflicting: list[Paid] = []
         for row, message in zip(rows, messages, strict=True):
             # Somebody was erased, or it is a pain.001 as a whole, whose orders are answered.
             if message is None or message.content is None:
                 gone.append(row.number)
             elif not pays(message):
                 asked.append((row, message))
-            elif row.key != key_of(message):
-                wrong.append((row, message, _TWICE))
+            elif row.key not in keys_of(message):
+                conflicting.append((row, message))
             else:
                 paid[row.number] = row, message
         if lost := messages.count(None):
             log.error("messages open no more and get no answer: send them again", count=lost)
         if gone:
             await parts.database.keep(store.finish, gone)
-        await parts.answers.say(wrong)
         if asked:  # first, so that a recall finds its payment unsigned
             await self._ask(asked)
         if paid:
             await self._pay(paid)
+        if conflicting:
+            await self._refuse_conflicting(conflicting)
+
+    async def _refuse_conflicting(self, conflicting: Sequence[Paid]) -> None:
+        """Refuse messages that reuse a UETR, once the ledger can no longer pay them.
+
+        That is so when the first message with the UETR has used the id. Until then, a restored
+        store could take the refused message for the first one.
+        """
+        parts = self._parts
+        ids = {row.number: key_of(message) for row, message in conflicting}
+        first = await parts.database.read(store.found, set(ids.values()))
+        pending = {key for key, row in first.items() if row.state is not State.ENDED}
+        closed = await parts.paying.close_ids(dict.fromkeys(set(ids.values()) - pending, _TWICE))
+        await parts.answers.say(
+            [(*it, _TWICE) for it in conflicting if ids[it[0].number] in closed]
+        )
+        left = [row.number for row, _ in conflicting if ids[row.number] not in closed]
+        await parts.database.write(store.postpone, left, parts.now_ms() + AGAIN_MS)
 
     async def _ask(self, asked: Sequence[Paid]) -> None:
         """Answer what does not pay."""
@@ -188,18 +217,23 @@ class Working:
 
     async def _pay(self, paid: Mapping[int, Paid]) -> None:
         parts, left = self._parts, dict(paid)
-        why: dict[int, str] = {}
-        async for verdicts, unsigned in parts.paying.pay(list(paid.values())):
-            ends = {number: each for number, each in verdicts.items() if each.is_final}
-            why |= {number: each.text or "" for number, each in verdicts.items()}
-            said = [(*left.pop(number), each) for number, each in ends.items()]
-            await parts.answers.say(said, unsigned)
-        if not left:
-            return
+        latest: dict[int, Verdict] = {}
+        async with aclosing(parts.paying.pay(list(paid.values()))) as reports:
+            async for verdicts in reports:
+                latest |= verdicts
+                ends = {number: each for number, each in verdicts.items() if each.is_final}
+                await parts.answers.say([(*left.pop(number), it) for number, it in ends.items()])
         now_ms = parts.now_ms()
-        late = [each for each in left.values() if now_ms - each[0].came_ms > self._open_after_ms]
-        await parts.answers.say_open([(*each, why.get(each[0].number) or NOT_YET) for each in late])
-        await parts.database.write(store.postpone, list(left), now_ms + AGAIN_MS)
+        pending, by_delay = [], defaultdict[int, list[int]](list)
+        for number, (row, message) in left.items():
+            verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
+            if verdict.is_held or age_ms > self._open_after_ms:
+                pending.append((row, message, verdict.text or NOT_YET))
+            steps = max(1, age_ms // (10 * AGAIN_MS)) if verdict.is_held else 1
+            by_delay[min(HELD_MS_MAX, steps * AGAIN_MS)].append(number)
+        await parts.answers.say_open(pending)
+        for delay_ms, numbers in by_delay.items():
+            await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
 
     async def say_open(self, rows: Sequence[store.Row]) -> None:
         """Tell who sent these messages that their end is not known yet, unless they were told."""

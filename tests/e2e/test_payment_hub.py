@@ -4,13 +4,10 @@ import asyncio
 import re
 import shlex
 import shutil
-import sqlite3
 import subprocess
 import time
 import uuid
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing
-from dataclasses import replace
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -23,14 +20,14 @@ from tallystick.network.wire.faults import OperationalError
 from tallystick.network.wire.transactions import Transfer
 from tallystick.node.iso import paid_before, store
 from tallystick.node.iso.config import load_config
-from tallystick.node.iso.ids import payment_id
-from tallystick.node.iso.running import Hub, now_ms, open_hub
+from tallystick.node.iso.running import now_ms
 from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import build
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.used_ids import NoOutcome, UsedIds, Word
+from tests.e2e.gateway import change, message, pay_by_hand, received, running
 from tests.unit.cli.whole_command import have_whole_command
-from tests.unit.iso20022.samples import UETR, document, one
 
 PAGE = (Path(__file__).parents[2] / "docs" / "payment-hub.md").read_text()
 
@@ -61,60 +58,6 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
-    return document(name).replace(UETR, uetr).replace("1250.75", amount)
-
-
-class Running:
-    """A hub whose steps the test takes."""
-
-    def __init__(self, hub: Hub, office: Path) -> None:
-        self.hub, self.out = hub, office / "messages" / "out"
-        self.database = hub.working._parts.database
-
-    async def take(self, *texts: str) -> None:
-        taken = await self.hub.inbox._intake.take(["<All>{}</All>".format("".join(texts)).encode()])
-        assert taken.bad is None
-
-    async def work(self) -> list[str]:
-        """Look at each open message once. Returns status and reason of the answers that have appeared, and takes them away."""
-        rows = await self.database.read(store.due, now_ms() + 3_600_000, 500)
-        await self.hub.working._answer(rows)
-        await self.hub.working.say_open(rows)
-        self.said = [file.read_text() for file in self.out.glob("*.xml")]
-        for file in self.out.glob("*.xml"):
-            file.unlink()
-        codes = r"<(?:TxSts|Conf|Rsn><Cd)>(\w+)<"
-        return sorted(" ".join(re.findall(codes, each)) for each in self.said)
-
-    async def answers(self, *texts: str) -> list[str]:
-        await self.take(*texts)
-        return await self.work()
-
-
-@asynccontextmanager
-async def running(office: Path, **settings: object) -> AsyncIterator[Running]:
-    source = office / "iso.toml"
-    async with open_hub(replace(load_config(source), **settings), source) as hub:
-        yield Running(hub, office)
-
-
-def change(office: Path, statement: str) -> None:
-    with closing(sqlite3.connect(office / "books.sqlite")) as rows, rows:
-        rows.execute(statement)
-
-
-async def received(net: RunningNetwork) -> int:
-    async with net.wallet("bank-b") as bank:
-        return (await bank.balance(confirmed=True)).minor.get("EUR", 0)
-
-
-async def pay_by_hand(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
-    """What the process did whose store is lost."""
-    async with net.wallet("bank-a") as bank:
-        assert await bank.pay(net.account(to), "1.00", "EUR", id=payment_id("pacs.008", uetr))
-
-
 async def test_a_store_from_before_the_payment_gives_its_first_answer_and_pays_nothing(
     net, office, tmp_path, uetr
 ):
@@ -138,7 +81,7 @@ async def test_what_was_paid_is_not_rejected_by_a_store_that_has_lost_it(net, of
     async with running(office) as hub:
         assert await hub.answers(message(other, amount="2.00")) == ["RJCT AM05"]
         recall = message(recalled, "camt.056.001.08")
-        assert await hub.answers(message(recalled), recall) == ["ACSC", "PDCR"]
+        assert await hub.answers(message(recalled), recall) == ["ACSC", "RJCR NARR"]
         unknown_bank = message(lost).replace("BANKFRPP", "NEWBFRPP")
         assert "RJCT" not in str(await hub.answers(unknown_bank, message(elsewhere)))
         assert sum("PDNG" in each for each in hub.said) == 2
@@ -205,22 +148,23 @@ async def test_a_question_is_about_the_payment_that_it_means(office, uetr):
         assert not recalled.startswith("CNCL"), "the cover has moved the money"
 
 
-async def test_a_recall_of_several_payments_ends_when_the_last_is_decided(office, uetr):
+async def test_a_recall_of_several_payments_ends_when_the_last_is_decided(
+    office, uetr, monkeypatch
+):
     second = str(uuid.uuid4())
     recall = message(uetr, "camt.056.001.08")
     (part,) = re.findall("<TxInf>.*</TxInf>", recall)
-    recall = recall.replace(
-        part, part.replace(uetr, str(uuid.uuid4())) + part.replace(uetr, second)
-    )
+    recall = recall.replace(part, part + part.replace(uetr, second))
+
+    async def unreachable(_, transactions, **options):
+        return [Unreachable("no node answers")] * len(transactions)
+
     async with running(office) as hub:
-        await hub.take(message(second, amount="9999999.00"))
-        (row,) = await hub.database.read(store.due, now_ms(), 500)
-        paying = hub.hub.working._parts.paying
-        sendings, _ = await paying._routed([(row, one(message(second, amount="9999999.00")))])
-        signed = paying._signed(sendings, now_ms())
-        await hub.database.keep(store.sign, {row.number: signed[row.number].raw})
-        assert [each[:4] for each in await hub.answers(recall)] == ["PDCR", "RJCR", "RJCT"]
-        assert await hub.work() == ["CNCL", "RJCR NOOR"]
+        monkeypatch.setattr(Wallet, "submit_many", unreachable)
+        said = await hub.answers(message(second), recall)
+        assert [each[:4] for each in said] == ["PDCR", "PDNG", "RJCR"]
+        monkeypatch.undo()
+        assert await hub.work() == ["CNCL", "RJCR NOOR", "RJCT DS02"]
         assert await hub.database.read(store.waiting) == (0, None)
 
 

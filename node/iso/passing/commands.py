@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from msgspec import structs
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, inspect, select
 
 from tallystick.network.durable import write_output
 from tallystick.network.iso20022.message_proof import proof_to_bytes
@@ -37,6 +37,7 @@ from tallystick.node.iso.passing.hub_keys import HubKeys, make_keys
 from tallystick.node.iso.passing.joining import open_cards
 from tallystick.node.iso.passing.proving import prove
 from tallystick.node.iso.passing.tables import HUB_CARDS
+from tallystick.node.iso.store_setup import prepare_store
 from tallystick.node.people.vault import open_vault
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.network_file import NetworkFile
@@ -102,22 +103,35 @@ class Desk:
     async def know(self, file: Path) -> tuple[Card, str]:
         """Take another bank's card, and agree to its address. Returns it with the bank's name."""
         card = card_from_bytes(_content(file))
+        await self._prepare_store()
         await self.cards.know(card)
         return card, _name(self.books.genesis, card.bank)
 
     async def known(self) -> list[tuple[Card, str]]:
         """The cards that the hub has of other banks, with their names."""
+        await self._prepare_store()
         found = await self.books.database.read(_all_cards)
         return [(card, _name(self.books.genesis, card.bank)) for card in found]
 
     async def prove(self, payment: str, out: Path) -> None:
         """Write the proof of a payment's message."""
+        await self._prepare_store()
         vault = open_vault(self.config, self.settings.books)
         try:
             proof = await self.books.ask(prove, vault, _ids(payment))
         finally:
             vault.close()
         write_output(out, proof_to_bytes(proof), private=True)
+
+    async def _prepare_store(self) -> None:
+        """Create the tables if neither the gateway nor the books service has run yet."""
+        if await self.books.database.read(lambda it: inspect(it).has_table(HUB_CARDS.name)):
+            return
+        vault = open_vault(self.config, self.settings.books)
+        try:
+            await self.books.database.keep(prepare_store, vault, self.books.genesis)
+        finally:
+            vault.close()
 
     def _new_card(self, bank: int, address: str, *, new_keys: bool) -> Card:
         """A card of this moment, without signatures."""

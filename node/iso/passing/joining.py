@@ -22,13 +22,14 @@ from tallystick.node.iso.passing.arriving import Arriving, Settled
 from tallystick.node.iso.passing.cards import Cards
 from tallystick.node.iso.passing.folder import Folder
 from tallystick.node.iso.passing.handing import Passing
+from tallystick.node.iso.passing.handovers import Handovers
 from tallystick.node.iso.passing.own_hub import OwnHub
 from tallystick.node.iso.passing.roots import LedgerRoots
 from tallystick.node.iso.passing.taking import Taking
+from tallystick.node.iso.token_file import TokenFile
 from tallystick.node.people.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.secret_file import read_secret_text
 
 log = structlog.get_logger("iso")
 
@@ -49,7 +50,7 @@ class HubFiles:
 class Between:
     """What a hub does with other banks' hubs."""
 
-    passing: Passing
+    passing: Handovers
     taking: Taking
     arriving: Arriving
 
@@ -58,7 +59,7 @@ class Between:
 async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[Cards]:
     """The cards that this bank's store knows. What the ledger says is read with the books' own token, which may read every account."""
     try:
-        wallet = Wallet(config.network, token=read_secret_text(config.token))
+        wallet = Wallet(config.network, token=TokenFile(config.token))
     except WalletError as error:
         raise OperationalError(str(error)) from None
     async with wallet:
@@ -81,9 +82,11 @@ async def open_between(
         passing = Passing(own, cards, books.database, vault)
         taking = Taking(own, cards, books, vault, directory)
         arriving = Arriving(books, vault, Folder(files.received), by, _report)
+        handovers = Handovers(passing)
         try:
-            yield Between(passing, taking, arriving)
+            yield Between(handovers, taking, arriving)
         finally:
+            await handovers.close()
             await passing.close()
 
 

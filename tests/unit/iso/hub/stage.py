@@ -5,7 +5,7 @@ Everything that a process has in memory is made by `start`, so a test may stop o
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import UTC, tzinfo
 from pathlib import Path
@@ -48,7 +48,10 @@ class Payments:
 
     async def pay(self, payments: Sequence[Paid]) -> AsyncIterator[Verdicts]:
         self.paid += [row.key for row, _ in payments if row.key not in self.paid]
-        yield Verdicts({row.number: self.verdict(row, message) for row, message in payments})
+        yield {row.number: self.verdict(row, message) for row, message in payments}
+
+    async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
+        return set(refusals)
 
 
 class Hub:

@@ -1,0 +1,69 @@
+"""A gateway beside real nodes, whose steps a test takes one at a time."""
+
+import re
+import sqlite3
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+
+from tallystick.node.iso import store
+from tallystick.node.iso.config import load_config
+from tallystick.node.iso.ids import payment_id
+from tallystick.node.iso.running import Hub, now_ms, open_hub
+from tallystick.testing import RunningNetwork
+from tests.unit.iso20022.samples import UETR, document
+
+
+def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
+    return document(name).replace(UETR, uetr).replace("1250.75", amount)
+
+
+class Running:
+    """A hub whose steps the test takes."""
+
+    def __init__(self, hub: Hub, office: Path) -> None:
+        self.hub, self.out = hub, office / "messages" / "out"
+        self.database = hub.working._parts.database
+
+    async def take(self, *texts: str) -> None:
+        taken = await self.hub.inbox._intake.take(["<All>{}</All>".format("".join(texts)).encode()])
+        assert taken.bad is None
+
+    async def work(self) -> list[str]:
+        """Look at each open message once. Returns status and reason of the answers that have appeared, and takes them away."""
+        rows = await self.database.read(store.due, now_ms() + 3_600_000, 500)
+        await self.hub.working._answer(rows)
+        await self.hub.working.say_open(rows)
+        self.said = [file.read_text() for file in self.out.glob("*.xml")]
+        for file in self.out.glob("*.xml"):
+            file.unlink()
+        codes = r"<(?:TxSts|Conf|Rsn><Cd)>(\w+)<"
+        return sorted(" ".join(re.findall(codes, each)) for each in self.said)
+
+    async def answers(self, *texts: str) -> list[str]:
+        await self.take(*texts)
+        return await self.work()
+
+
+@asynccontextmanager
+async def running(office: Path, **settings: object) -> AsyncIterator[Running]:
+    source = office / "iso.toml"
+    async with open_hub(replace(load_config(source), **settings), source) as hub:
+        yield Running(hub, office)
+
+
+def change(office: Path, statement: str) -> None:
+    with closing(sqlite3.connect(office / "books.sqlite")) as rows, rows:
+        rows.execute(statement)
+
+
+async def received(net: RunningNetwork) -> int:
+    async with net.wallet("bank-b") as bank:
+        return (await bank.balance(confirmed=True)).minor.get("EUR", 0)
+
+
+async def pay_by_hand(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
+    """What the process did whose store is lost."""
+    async with net.wallet("bank-a") as bank:
+        assert await bank.pay(net.account(to), "1.00", "EUR", id=payment_id("pacs.008", uetr))

@@ -1,0 +1,221 @@
+"""A gateway is killed at each step of an order's life, and its store is restored to each earlier
+step. The order keeps one final status, and money moves once if that is ACSC and never otherwise."""
+
+import shutil
+import sqlite3
+import uuid
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import cache
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from localnet.hub import LocalHub
+from localnet.network import LocalNetwork
+from tallystick.node.iso import store
+from tallystick.node.iso.ids import payment_id
+from tallystick.node.iso.routing import Destinations
+from tallystick.node.iso.verdicts import OPEN, Verdict, refused
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.signers import LocalSigner
+from tests.e2e.gateway import Running, message, received, running
+
+DURABLE = ("release", "sign", "end")
+"""The writes to the store after which a backup differs."""
+RECALL, QUESTION = "camt.056.001.08", "pacs.028.001.03"
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path_factory.mktemp("restores") / "network", members=1) as network:
+        network.fund(network.account("bank-a"), "1000.00", "EUR")
+        LocalHub(LocalNetwork(network.folder), passes=False).make()
+        yield network
+
+
+@pytest.fixture
+def office(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(LocalSigner, "from_keystore", cache(LocalSigner.from_keystore))
+    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "office"))
+
+
+class Killed(BaseException):
+    """The gateway's process ends here."""
+
+
+def back_up(office: Path) -> dict[Path, bytes]:
+    """Copy the store and its keys while the gateway runs."""
+    copies = {}
+    for file in office.glob("*.sqlite"):
+        with closing(sqlite3.connect(file)) as database:
+            copies[file] = database.serialize()
+    return copies
+
+
+def restore(backup: dict[Path, bytes]) -> None:
+    for file, content in backup.items():
+        for each in file.parent.glob(f"{file.name}*"):
+            each.unlink()
+        file.write_bytes(content)
+
+
+class Life:
+    """One process of a gateway. Each durable write and each submission is a step."""
+
+    def __init__(self, hub: Running, office: Path, steps: int, patch: pytest.MonkeyPatch) -> None:
+        self.office, self.steps_left = office, steps
+        self.backups = [back_up(office)]
+        self.in_flight = []
+        """Transactions that left the process as it died, and that no node has ordered yet."""
+        keep, submit_many = hub.database.keep, Wallet.submit_many
+
+        async def kept(work, *arguments):
+            if self.steps_left < 0:
+                raise Killed
+            result = await keep(work, *arguments)
+            if work.__name__ in DURABLE:
+                self.backups.append(back_up(office))
+                self.step()
+            return result
+
+        async def submitted(wallet, transactions, **options):
+            self.in_flight = list(transactions)
+            self.step()
+            self.in_flight = []
+            ends = await submit_many(wallet, transactions, **{**options, "ended": None})
+            self.step()
+            for position, end in enumerate(ends):
+                (options.get("ended") or (lambda *_: None))(position, end)
+            return ends
+
+        patch.setattr(hub.database, "keep", kept)
+        patch.setattr(Wallet, "submit_many", submitted)
+
+    def step(self) -> None:
+        self.steps_left -= 1
+        if self.steps_left < 0:
+            raise Killed
+
+
+def route_with(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
+    async def routes(_, messages):
+        return [verdict] * len(messages)
+
+    patch.setattr(Destinations, "routes", routes)
+
+
+async def paid(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
+    said += await hub.answers(message(uetr))
+
+
+async def rejected(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
+    """The payee is unknown only during this process, so a later one could pay."""
+    route_with(patch, refused("RC04", "The payee is unknown."))
+    said += await hub.answers(message(uetr))
+
+
+async def recalled(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
+    route_with(patch, Verdict(OPEN, None, "The payee's bank is down."))
+    said += await hub.answers(message(uetr))
+    said += await hub.answers(message(uetr, RECALL))
+
+
+async def resent(hub: Running, uetr: str) -> list[str]:
+    return [*await hub.work(), *await hub.answers(message(uetr)), *await hub.work()]
+
+
+async def recalled_then_resent(hub: Running, uetr: str) -> list[str]:
+    return [*await hub.answers(message(uetr, RECALL)), *await resent(hub, uetr)]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (paid, resent),
+        (paid, recalled_then_resent),
+        (rejected, resent),
+        (recalled, resent),
+    ],
+)
+async def test_an_order_keeps_its_final_status(net, office, monkeypatch, before, after):
+    empty, cases = back_up(office), 0
+    for steps in count():
+        for restored in count():
+            restore(empty)
+            uetr, balance, said = str(uuid.uuid4()), await received(net), []
+            async with running(office) as hub:
+                with monkeypatch.context() as patch, suppress(Killed):
+                    life = Life(hub, office, steps, patch)
+                    await before(hub, uetr, patch, said)
+            restore(life.backups[restored])  # the last backup is a plain restart
+            async with running(office) as hub, net.wallet("bank-a") as bank:
+                said += await after(hub, uetr)
+                await bank.submit_many(life.in_flight)
+                said += await hub.answers(message(uetr, QUESTION))
+            case = steps, restored, said
+            (final,) = {each for each in said if each[:4] in ("ACSC", "RJCT")} or {None}
+            assert final is not None, case
+            assert await received(net) - balance == (100 if final == "ACSC" else 0), case
+            assert not (final == "ACSC" and "CNCL" in said), case
+            cases += 1
+            if restored == len(life.backups) - 1:
+                break
+        if life.steps_left >= 0:
+            break
+    assert cases >= 12
+
+
+async def test_a_store_that_lacks_a_payment_reports_what_the_ledger_has(net, office, monkeypatch):
+    empty = back_up(office)
+    settled, refused_, cancelled, unused = (str(uuid.uuid4()) for _ in range(4))
+    async with running(office) as hub:
+        for life, uetr in ((paid, settled), (rejected, refused_), (recalled, cancelled)):
+            with monkeypatch.context() as patch:
+                await life(hub, uetr, patch, [])
+    for uetr, status, resolution in (
+        (settled, "ACSC", "RJCR NARR"),
+        (refused_, "RJCT RC04", "CNCL"),
+        (cancelled, "RJCT DS02", "CNCL"),
+        (unused, "PDNG", "RJCR NOOR"),
+    ):
+        restore(empty)
+        async with running(office) as hub:
+            assert await hub.answers(message(uetr, QUESTION)) == [status]
+            assert await hub.answers(message(uetr, RECALL)) == [resolution]
+            report = await hub.hub.working._parts.asked.status_from_ledger(uetr)
+            assert report is None if uetr == unused else f">{status[:4]}<".encode() in report
+
+
+async def test_a_reused_uetr_is_rejected_only_when_it_can_no_longer_be_paid(office, monkeypatch):
+    empty, uetr = back_up(office), str(uuid.uuid4())
+    second = message(uetr, amount="2.00")
+    async with running(office) as hub:
+        with monkeypatch.context() as patch:
+            route_with(patch, Verdict(OPEN))
+            assert await hub.answers(message(uetr), second) == ["PDNG", "PDNG"]
+        assert await hub.work() == ["ACSC", "RJCT AM05"]
+    restore(empty)
+    async with running(office) as hub:
+        assert await hub.answers(second) == ["RJCT AM05"]
+
+
+async def test_the_recall_of_a_covered_payment_also_stops_its_cover(office):
+    uetr = str(uuid.uuid4())
+    async with running(office) as hub:
+        assert await hub.answers(message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
+        assert await hub.answers(message(uetr, RECALL)) == ["CNCL"]
+        assert await hub.answers(message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
+        assert await hub.database.read(store.waiting) == (0, None)
+
+
+async def test_a_refusal_uses_the_id_and_moves_no_money(net, office):
+    uetr = str(uuid.uuid4())
+    async with running(office) as hub, net.wallet("bank-a") as bank:
+        balance = (await bank.balance(confirmed=True)).minor
+        assert await hub.answers(message(uetr).replace("BANKFRPP", "NEWBFRPP")) == ["RJCT RC04"]
+        id_ = payment_id("pacs.008", uetr)
+        assert not await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+        assert (await bank.balance(confirmed=True)).minor == balance
