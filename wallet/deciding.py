@@ -35,7 +35,7 @@ from tallystick.wallet.core.outcomes import (
 from tallystick.wallet.core.signed import Signed
 from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.governing import Governing
-from tallystick.wallet.history.cases import CaseAnswer, Usual, WaitingPayment
+from tallystick.wallet.history.cases import CaseAnswer, Usual, WaitingPayment, activity_of
 from tallystick.wallet.inputs import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.retrying import Wait
 
@@ -114,6 +114,7 @@ class Deciding(Governing):
             return None
         signed = decode(found.receipt.transaction)
         usual, asset = case.usual, getattr(signed, "asset", "")
+        activity = case.since_held
         return WaitingPayment(
             outcome=found,
             since_ms=found.receipt.block.header.time_ms,
@@ -129,6 +130,7 @@ class Deciding(Governing):
                 Decimal(self.terms.text(int(usual.typical_minor), asset)),
                 usual.to_this_payee,
             ),
+            since_held=None if activity is None else tuple(map(activity_of, activity)),
         )
 
     async def let_go(

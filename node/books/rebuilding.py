@@ -54,6 +54,8 @@ async def rebuild(
         await pause
         await database.keep(writer.write, blocks)
         progress(blocks[-1].header.height, await database.read(_goal))
+    height = await database.keep(_goal)  # the change-over writes the last blocks itself
+    progress(height, height)
     await asyncio.sleep(left_s)
     for old in await database.read(_old):
         await database.write(_drop, old)

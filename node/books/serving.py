@@ -9,6 +9,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 from sqlalchemy import Connection
 
+from tallystick.network.proofs.governed import APPOINTMENT
 from tallystick.network.wire.faults import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.transactions import Transfer
@@ -54,6 +55,8 @@ PAY_S: Final = 30.0
 """How long a page waits for a payment's end."""
 KEYS_S: Final = 10.0
 """How long a page waits for the nodes to name a bank's keys."""
+REVIEWERS_S: Final = 3.0
+"""How long a case page waits for the nodes to prove a bank's appointed reviewers."""
 
 
 @dataclass(slots=True)
@@ -134,6 +137,12 @@ class Payments:
         async with Wallet(self.network, token=token) as wallet:
             wallet.badges.remembered = self.root_keys
             await wallet.badges.check(badge, KEYS_S)
+
+    async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
+        """See `Paying`."""
+        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(REVIEWERS_S):
+            record = await wallet.record(f"appointed/{bank}")
+        return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def send(self, signed: Signed, token: str) -> Outcome:
         """Its outcome; that of the first payment under the same id, if it is the same payment."""

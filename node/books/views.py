@@ -401,6 +401,24 @@ class Usual:
 
 
 @dataclass(frozen=True, slots=True)
+class PayerActivity:
+    """What a payer has sent in one asset since a payment of theirs was held."""
+
+    asset: Asset
+    payments: int
+    """Settled payments."""
+    total_minor: int
+    to_this_payee: int
+    """Settled payments to the payee of the held payment."""
+    to_this_payee_minor: int
+    is_partial: bool
+    """True if there are more settled payments than were counted."""
+    held: int
+    """Later payments that are also held."""
+    held_minor: int
+
+
+@dataclass(frozen=True, slots=True)
 class Case:
     """A payment that waits for a person, or did."""
 
@@ -416,6 +434,19 @@ class Case:
     """Oldest first."""
     usual: Usual | None
     """For those who decide, and who supervise."""
+    since_held: tuple[PayerActivity, ...] | None = None
+    """For reviewers and supervisors, while the payment is held."""
+
+
+@dataclass(frozen=True, slots=True)
+class CasePage:
+    """One page of cases, oldest first."""
+
+    cases: tuple[Case, ...]
+    total: int
+    """The number of cases on all pages."""
+    next: Place | None
+    """Cursor of the next page; None on the last page."""
 
 
 Payment = KnownPayment

@@ -5,6 +5,8 @@ Not here: who may decide (the ledger says), what a case is proven by (`wallet.de
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import asdict
+from decimal import Decimal
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.build import Terms
     from tallystick.wallet.core.limits import Limits
     from tallystick.wallet.core.outcomes import Outcome, Reference
-    from tallystick.wallet.history.cases import WaitingPayment
+    from tallystick.wallet.history.cases import PayerActivity, WaitingPayment
 
 app = typer.Typer(no_args_is_help=True, help="Payments that wait for a person.")
 
@@ -229,7 +231,26 @@ def _document(case: "WaitingPayment") -> dict[str, Any]:
             "typical": str(usual.typical),
             "to_this_payee": usual.to_this_payee,
         },
+        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
     }
+
+
+def _activity(sent: "PayerActivity") -> dict[str, Any]:
+    fields = asdict(sent).items()
+    return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
+
+
+def _activity_text(sent: "PayerActivity") -> str:
+    parts = []
+    if sent.payments:
+        count = f"the newest {sent.payments}" if sent.is_partial else sent.payments
+        parts.append(
+            f"{count} settled ({sent.total} {sent.asset}), {sent.to_this_payee} of them to this"
+            f" payee ({sent.to_this_payee_total} {sent.asset})"
+        )
+    if sent.held:
+        parts.append(f"{sent.held} more held ({sent.held_total} {sent.asset})")
+    return "; ".join(parts)
 
 
 def _show(case: "WaitingPayment", terms: "Terms") -> None:
@@ -246,6 +267,7 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
             "until": f"{moment(case.until_ms)}, then the money is free again",
             "agreed": ", ".join(account.hex() for account in case.let_go_by) or None,
             "usually": None if usual is None else _usually(case),
+            "sent since": "; ".join(map(_activity_text, case.since_held or ())) or None,
         }
     )
     asset = "" if payment is None else payment.asset
@@ -259,7 +281,7 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
 def _usually(case: "WaitingPayment") -> str:
     usual = case.usual
     if usual is None or not usual.payments:
-        return "nothing sent in the last 30 days"
+        return "nothing sent in the 30 days before this payment"
     many = f"{usual.payments} payments in {usual.days} days, typically {usual.typical}"
     return f"{many}, at most {usual.largest}; {usual.to_this_payee} to this payee"
 

@@ -14,7 +14,7 @@ from tallystick.network.proofs.printing import readable
 from tallystick.network.wire.ids import TxDigest
 from tallystick.wallet.answers import HexText, Text
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import Minor, PartyAnswer
+from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, decimal_of
 
 
 class NamedAnswer(Struct, frozen=True):
@@ -37,15 +37,29 @@ class UsualAnswer(Struct, frozen=True):
     to_this_payee: int
 
 
+class ActivityAnswer(Struct, frozen=True):
+    asset: Text
+    exponent: Exponent
+    payments: int
+    total_minor: Minor
+    to_this_payee: int
+    to_this_payee_minor: Minor
+    is_partial: bool
+    held: int
+    held_minor: Minor
+
+
 class CaseAnswer(Struct, frozen=True):
     payment: NamedAnswer
     digest: HexText
     decisions: tuple[RuledAnswer, ...] = ()
     usual: UsualAnswer | None = None
+    since_held: tuple[ActivityAnswer, ...] | None = None
 
 
 class CasesAnswer(Struct, frozen=True):
     cases: tuple[CaseAnswer, ...]
+    next: Text | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +71,37 @@ class Usual:
     largest: Decimal
     typical: Decimal
     to_this_payee: int
+
+
+@dataclass(frozen=True, slots=True)
+class PayerActivity:
+    """What the payer has sent in one asset since the payment was held. It is not verified."""
+
+    asset: str
+    payments: int
+    """Settled payments."""
+    total: Decimal
+    to_this_payee: int
+    to_this_payee_total: Decimal
+    is_partial: bool
+    """True if there are more settled payments than were counted."""
+    held: int
+    """Later payments that are also held."""
+    held_total: Decimal
+
+
+def activity_of(answer: ActivityAnswer) -> PayerActivity:
+    """Convert the books service's response to decimal amounts."""
+    return PayerActivity(
+        asset=answer.asset,
+        payments=answer.payments,
+        total=decimal_of(answer.total_minor, answer.exponent),
+        to_this_payee=answer.to_this_payee,
+        to_this_payee_total=decimal_of(answer.to_this_payee_minor, answer.exponent),
+        is_partial=answer.is_partial,
+        held=answer.held,
+        held_total=decimal_of(answer.held_minor, answer.exponent),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +118,8 @@ class WaitingPayment:
     let_go_by: tuple[bytes, ...]
     """Accounts that have agreed already, where it takes two."""
     usual: Usual | None
+    since_held: tuple[PayerActivity, ...] | None = None
+    """The payer's later payments, by asset; None if the books service does not report them."""
 
     __repr__ = readable
 

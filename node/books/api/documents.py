@@ -72,6 +72,21 @@ def case_document(case: views.Case) -> dict[str, Any]:
             "typical_minor": str(usual.typical_minor),
             "to_this_payee": usual.to_this_payee,
         },
+        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+    }
+
+
+def _activity(activity: views.PayerActivity) -> dict[str, Any]:
+    return {
+        "asset": activity.asset.code,
+        "exponent": activity.asset.exponent,
+        "payments": activity.payments,
+        "total_minor": str(activity.total_minor),
+        "to_this_payee": activity.to_this_payee,
+        "to_this_payee_minor": str(activity.to_this_payee_minor),
+        "is_partial": activity.is_partial,
+        "held": activity.held,
+        "held_minor": str(activity.held_minor),
     }
 
 

@@ -126,27 +126,31 @@ async def test_webhook(request: web.Request) -> web.Response:
     webhook = await ask(request, lambda look: webhooks.one(look.connection, keys, viewer, number))
     now = moment(time.time_ns() // 1_000_000)
     body = json.dumps({"type": "test", **now, "data": {}}).encode()
-    why = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
-    return _answer(schemas.Tested(arrived=not why, why=why))
+    sent = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
+    return _answer(schemas.Tested(arrived=not sent.why, why=sent.why))
 
 
 async def undelivered(request: web.Request) -> web.Response:
     """Route `undelivered`."""
     viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
+    after = webhooks.event_from(request.query["after"]) if "after" in request.query else (-1, 0)
+    most = _SHOWN_MAX + 1
     found = await ask(
         request,
-        lambda look: webhooks.undelivered(look.connection, keys, viewer, number, _SHOWN_MAX),
+        lambda look: webhooks.undelivered(look.connection, keys, viewer, number, most, after),
     )
     events = [
         schemas.Undelivered(
+            id=webhooks.event_id(each.position, each.side),
             place=str(place_at(each.position)),
             attempts=each.attempts,
             next_ms=each.next_ms,
             why=each.why,
         )
-        for each in found
+        for each in found[:_SHOWN_MAX]
     ]
-    return _answer(schemas.UndeliveredEvents(events=events))
+    cursor = events[-1].id if len(found) > _SHOWN_MAX else None
+    return _answer(schemas.UndeliveredEvents(events=events, next=cursor))
 
 
 async def send_again(request: web.Request) -> web.Response:
@@ -210,6 +214,7 @@ def _webhook(webhook: webhooks.Webhook) -> dict[str, Any]:
         "told_up_to": str(place_at(webhook.position)),
         "waiting": webhook.waiting,
         "given_up": webhook.given_up,
+        "state": webhook.state,
     }
 
 

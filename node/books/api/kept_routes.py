@@ -100,6 +100,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         _READERS,
         "Events that have not arrived, the oldest first, and why.",
         schemas.UndeliveredEvents,
+        query=(("after", "Cursor: the value of `next` on the previous page."),),
         refusals=_BODY,
     ),
     Route(

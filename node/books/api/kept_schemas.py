@@ -65,6 +65,8 @@ class Webhook(Model):
     """Events that have not arrived, and are sent again."""
     given_up: int
     """Events that are sent again only when somebody asks."""
+    state: str
+    """`active`, `paused` (after `Retry-After`) or `disabled` (after 410 Gone)."""
 
 
 class WebhookSecret(Webhook):
@@ -80,6 +82,8 @@ class Webhooks(Model):
 class Undelivered(Model):
     """One event that has not arrived."""
 
+    id: str
+    """Its `webhook-id`."""
     place: PlaceText
     attempts: int
     next_ms: int | None
@@ -89,6 +93,8 @@ class Undelivered(Model):
 
 class UndeliveredEvents(Model):
     events: list[Undelivered]
+    next: str | None
+    """Pass this as `after` to get the next page; null on the last page."""
 
 
 class SentAgain(Model):

@@ -158,6 +158,23 @@ class Usual(Model):
     to_this_payee: int
 
 
+class PayerActivity(Model):
+    """What the payer has sent in one asset since the payment was held."""
+
+    asset: str
+    exponent: int
+    payments: int
+    """Settled payments; at most the newest 1,000 are counted."""
+    total_minor: Minor
+    to_this_payee: int
+    to_this_payee_minor: Minor
+    is_partial: bool
+    """True if there are more settled payments than were counted."""
+    held: int
+    """Later payments that are also held."""
+    held_minor: Minor
+
+
 class Case(Model):
     """A payment that waits for a person, or did."""
 
@@ -172,12 +189,18 @@ class Case(Model):
     """For the payer's bank and supervisors, oldest first."""
     usual: Usual | None
     """For them as well, while it waits."""
+    since_held: list[PayerActivity] | None
+    """For the payer's bank and supervisors, while the payment is held."""
 
 
 class Cases(Model):
     """Payments that wait, oldest first."""
 
     cases: list[Case]
+    total: int
+    """The number of cases on all pages."""
+    next: PlaceText | None
+    """Pass this as `after` to get the next page; null on the last page."""
     as_of: AsOf
 
 

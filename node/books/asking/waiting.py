@@ -3,7 +3,7 @@
 Who sees a case says `seeing`, as for every payment. Not here: who may decide (the ledger says), what is decided (`wallet.deciding`).
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from statistics import median_low
 from typing import Any, Final
 
@@ -14,14 +14,15 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.asking.lines import payments_of
 from tallystick.node.books.asking.names import account_number, parties
+from tallystick.node.books.asking.payer_activity import activity_since
 from tallystick.node.books.asking.ranges import of_bank, payment_range
-from tallystick.node.books.places import first_of, last_of, place_at
+from tallystick.node.books.places import Place, first_of, last_of, place_at
 from tallystick.node.books.seeing import SEEN, Shown, Viewer
 from tallystick.node.books.snapshot import Look
-from tallystick.node.books.views import Case, KnownPayment, Ruled, Usual
+from tallystick.node.books.views import Case, CasePage, KnownPayment, Ruled, Usual
 
 CASES_MAX: Final = 200
-"""Cases in one answer: more than anybody decides at one sitting."""
+"""Cases on one page."""
 USUAL_DAYS: Final = 30
 USUAL_PAYMENTS: Final = 200
 """The newest payments that are looked at to say what is usual."""
@@ -29,21 +30,28 @@ USUAL_PAYMENTS: Final = 200
 _DAY_MS: Final = 86_400_000
 
 
-def waiting(look: Look, viewer: Viewer, limit: int = CASES_MAX) -> tuple[Case, ...]:
-    """Return what waits, oldest first."""
+def waiting(
+    look: Look, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
+) -> CasePage:
+    """Return one page of held payments, oldest first."""
     waits = look.tables.waits.c
     end = last_of(look.as_of.height)
     still = and_(waits.position <= end, or_(waits.ended.is_(None), waits.ended > end))
-    return _cases(look, viewer, [still], limit, usual=True)
+    return _page(look, viewer, still, limit, after, usual=True)
 
 
 def decided(
-    look: Look, viewer: Viewer, first: int, last: int, limit: int = CASES_MAX
-) -> tuple[Case, ...]:
-    """Return what waited and ended in the blocks `first` … `last`, in the order in which it began."""
+    look: Look,
+    viewer: Viewer,
+    first: int,
+    last: int,
+    limit: int = CASES_MAX,
+    after: Place | None = None,
+) -> CasePage:
+    """Return one page of the holds that ended in blocks `first` to `last`, oldest hold first."""
     ended = look.tables.waits.c.ended
     end = min(last_of(last), last_of(look.as_of.height))
-    return _cases(look, viewer, [ended.between(first_of(first), end)], limit, usual=False)
+    return _page(look, viewer, ended.between(first_of(first), end), limit, after, usual=False)
 
 
 def lapsing(look: Look, before_ms: int) -> int:
@@ -55,25 +63,41 @@ def lapsing(look: Look, before_ms: int) -> int:
 
 def case_of(look: Look, viewer: Viewer, digest: bytes) -> Case:
     """Return one case. `Refused(NOT_FOUND)` if no payment with this digest waits or did, as far as the viewer may know."""
-    for case in _cases(look, viewer, [look.tables.waits.c.digest == digest], 1, usual=True):
+    named = look.tables.waits.c.digest == digest
+    for case in _page(look, viewer, named, 1, None, usual=True).cases:
         return case
     raise Refused(RejectReason.NOT_FOUND, "No payment with this digest waits, or waited.")
 
 
-def _cases(
-    look: Look, viewer: Viewer, wanted: Iterable[ColumnElement[bool]], limit: int, usual: bool
-) -> tuple[Case, ...]:
-    waits = look.tables.waits.c
-    rows = look.connection.execute(
-        select(look.tables.waits)
-        .where(*wanted, _own(look, viewer))
-        .order_by(waits.position)
-        .limit(limit)
-    ).all()
+def _page(
+    look: Look,
+    viewer: Viewer,
+    wanted: ColumnElement[bool],
+    limit: int,
+    after: Place | None,
+    usual: bool,
+) -> CasePage:
+    if not 1 <= limit <= CASES_MAX:
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CASES_MAX}.")
+    position = look.tables.waits.c.position
+    visible = select(look.tables.waits).where(wanted, _own(look, viewer))
+    later = visible if after is None else visible.where(position > after.position)
+    rows = look.connection.execute(later.order_by(position).limit(limit + 1)).all()
+    has_more, total = len(rows) > limit, len(rows)
+    if has_more or after is not None:
+        total = look.connection.scalar(visible.with_only_columns(func.count(position))) or 0
+    cursor = place_at(rows[limit - 1].position) if has_more else None
+    return CasePage(_cases(look, viewer, rows[:limit], usual), total, cursor)
+
+
+def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tuple[Case, ...]:
     end = last_of(look.as_of.height)
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     found = payments_at(look, viewer, positions)
     decisions = _decisions(look, rows)
+    is_reviewer = usual and not viewer.is_customer
+    open_holds = [row for row in rows if row.ended is None or row.ended > end]
+    activity = activity_since(look, open_holds) if is_reviewer else {}
     cases = []
     for row in rows:
         payment = found.get(row.position)
@@ -96,6 +120,7 @@ def _cases(
                 ended=ended,
                 decisions=decisions.get(row.digest, ()) if decides else (),
                 usual=_usual(look, row) if decides and usual else None,
+                since_held=activity.get(row.digest) if decides else None,
             )
         )
     return tuple(cases)

@@ -1,5 +1,6 @@
 """Two pages of an account: its history, and its statement for a day, a month or a year."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from typing import Final
@@ -13,6 +14,7 @@ from tallystick.node.books import asking
 from tallystick.node.books.api.exporting import send_statement
 from tallystick.node.books.asking import Period, period_of
 from tallystick.node.books.asking.names import own_account, parties
+from tallystick.node.books.asking.turnover import Turnover, turnover
 from tallystick.node.books.pages.filters import Filters, filters_of
 from tallystick.node.books.pages.visits import Visit
 from tallystick.node.books.pages.writing import Zone
@@ -31,6 +33,8 @@ class Statement:
     period: Period
     totals: tuple[Totals, ...]
     page: Page[Line]
+    turnovers: Mapping[str, Turnover]
+    """By asset code."""
 
     @property
     def is_over(self) -> bool:
@@ -102,10 +106,13 @@ def statement_of(
         newest_first=False,
         limit=ROWS,
     )
-    totals = asking.statement(look, viewer, account, period.first_height, period.last_height)
+    heights = period.first_height, period.last_height
+    totals = asking.statement(look, viewer, account, *heights)
     number = own_account(look, viewer, account)
     holder = parties(look, [number])[number]
-    return Statement(holder, period, totals, asking.history(look, viewer, account, wanted))
+    turnovers = {each.asset.code: turnover(look, number, each, *heights) for each in totals}
+    page = asking.history(look, viewer, account, wanted)
+    return Statement(holder, period, totals, page, turnovers)
 
 
 def neighbour(text: str, way: int) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
@@ -16,15 +17,29 @@ from tallystick.node.books.pages.writing import Day
 from tallystick.node.books.places import Place, place_from
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
-from tallystick.node.books.views import Case, KnownPayment, Page, Refusals, Usage
+from tallystick.node.books.views import CasePage, KnownPayment, Page, Refusals, Usage
+
+CASES: Final = 100
+"""Cases on one page of each list."""
+NEAR: Final = 10
+"""Accounts in the list of those closest to their limit."""
+
+
+class Cursors(NamedTuple):
+    """Where each list of the page starts. The fields are named as in the query string."""
+
+    before: Place | None = None
+    """Fraud alerts: see `noticed_on`."""
+    held_after: Place | None = None
+    ended_after: Place | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Worklist:
     """The whole screen, from one state of the books."""
 
-    waiting: tuple[Case, ...]
-    decided: tuple[Case, ...]
+    waiting: CasePage
+    decided: CasePage
     """What waited and ended on this day."""
     ruled: Page[KnownPayment]
     """The first that a rule rejected on this day, whatever the filters say: the heading counts them."""
@@ -42,16 +57,19 @@ class Worklist:
 async def worklist(visit: Visit) -> web.StreamResponse:
     """The list of a day: today's, unless the address names another."""
     day = visit.day
-    before = place_from(visit.field("before")) if visit.field("before") else None
+    texts = map(visit.field, Cursors._fields)
+    cursors = Cursors(*(place_from(text) if text else None for text in texts))
     genesis = visit.pages.books.genesis
     narrowed, faults = narrowed_by(visit.request.query, genesis)
-    newest, work = await visit.ask_of(day, work_of, day, visit.now_ms, before, narrowed)
+    newest, work = await visit.ask_of(day, work_of, day, visit.now_ms, cursors, narrowed)
     return visit.page(
         "compliance.html",
         newest,
         work=work,
         day=day,
-        before=before,
+        before=cursors.before,
+        cursors=cursors,
+        near_max=NEAR,
         judges=judges(visit),
         narrowed=narrowed,
         faults=faults,
@@ -61,19 +79,20 @@ async def worklist(visit: Visit) -> web.StreamResponse:
 
 
 def work_of(
-    look: Look, viewer: Viewer, day: Day, now_ms: int, before: Place | None, narrowed: Narrowed
+    look: Look, viewer: Viewer, day: Day, now_ms: int, cursors: Cursors, narrowed: Narrowed
 ) -> Worklist:
-    """Return the work list of one day, as it stood when the day ended, or stands now. `before`: see `noticed_on`."""
+    """Return the work list of one day, as it stood when the day ended, or stands now."""
     ruled = stopped_on(look, viewer, day, Narrowed())
-    cases = waiting(look, viewer)
+    held = waiting(look, viewer, CASES, cursors.held_after)
+    first, last = height_at(look, day.from_ms - 1) + 1, look.as_of.height
     return Worklist(
-        waiting=cases,
-        decided=decided(look, viewer, height_at(look, day.from_ms - 1) + 1, look.as_of.height),
+        waiting=held,
+        decided=decided(look, viewer, first, last, CASES, cursors.ended_after),
         ruled=ruled,
         listed=ruled if narrowed == Narrowed() else stopped_on(look, viewer, day, narrowed),
         reasons=refusals(look, viewer, day.from_ms, day.to_ms),
-        near=near_limits(look, viewer, limit=10),
-        noticed=noticed_on(look, viewer, day, before),
-        notices=notices_at(look, viewer, (case.payment.place for case in cases)),
+        near=near_limits(look, viewer, limit=NEAR),
+        noticed=noticed_on(look, viewer, day, cursors.before),
+        notices=notices_at(look, viewer, (case.payment.place for case in held.cases)),
         scoring=scoring(look, viewer, now_ms) if now_ms < day.to_ms else None,
     )

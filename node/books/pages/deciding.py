@@ -15,14 +15,15 @@ from msgspec import json
 from tallystick.network.proofs.payment import parse_account
 from tallystick.network.wire.eip712 import Digester, Domain, typed_data
 from tallystick.network.wire.faults import OperationalError, Refused, present
-from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Decide, Ruling
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.books.api.parameters import MIN_HEIGHT
-from tallystick.node.books.asking import accounts_of
+from tallystick.node.books.api.parts import ask
 from tallystick.node.books.asking.notices import notice_of
+from tallystick.node.books.asking.payees import for_people
 from tallystick.node.books.asking.waiting import case_of
 from tallystick.node.books.notice_views import Notice
 from tallystick.node.books.pages.noticing import IS_FRAUD, judges, keep_verdict
@@ -31,15 +32,13 @@ from tallystick.node.books.pages.visits import Visit
 from tallystick.node.books.pages.wallet_signing import form_said, shown, signed_by_wallet
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
-from tallystick.node.books.views import AsOf, Case, KnownAccount
+from tallystick.node.books.views import AsOf, Case
 from tallystick.wallet.core import waiting
 from tallystick.wallet.core.build import Terms
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed import Signed
 from tallystick.wallet.errors import WalletError
 
-OFFERED_MAX: Final = 50
-"""Accounts to decide from; others are typed."""
 VALID_MS: Final = 600_000
 
 VERDICTS: Final = {
@@ -55,7 +54,6 @@ class _Known(NamedTuple):
     """A case and what stands around it, from one state of the books."""
 
     case: Case
-    accounts: tuple[KnownAccount, ...]
     notice: Notice | None
     as_of: AsOf
 
@@ -69,18 +67,23 @@ async def prepare(visit: Visit) -> web.StreamResponse:
     """The decision as it will be signed, for the officer and for his wallet."""
     said = await form_said(visit)
     known = await visit.ask(_known, _digest(visit))
+    if not _can_sign(visit):
+        return await _case(visit, "Your token does not allow decisions on this payment.", 403)
     case, payment = known.case, known.case.payment
+    chosen = said.get("account", "").strip()
     genesis = visit.pages.books.genesis
     ruling = VERDICTS.get(said.get("verdict", ""))
     if ruling is None:
         raise Refused(RejectReason.BAD_FIELD, "Say what you decide.")
     fraud = _fraud_said(visit, said, known)
     if ruling is Ruling.LET_GO and IS_FRAUD.get(fraud):
-        return await _case(visit, "You call it fraud and would let it go. Choose again.", 400)
+        return await _case(
+            visit, "You call it fraud and would let it go. Choose again.", 400, chosen
+        )
     try:
         draft = waiting.decide(
             Terms.of(genesis),
-            account=parse_account(said.get("account", "").strip()),
+            account=parse_account(chosen),
             payment=TxDigest(case.digest),
             creditor=AccountId(present(payment.payee, "a payment without a payee").account),
             asset=present(payment.asset, "a payment without an asset").code,
@@ -91,7 +94,7 @@ async def prepare(visit: Visit) -> web.StreamResponse:
             valid_for_ms=VALID_MS,
         )
     except Refused as refused:
-        return await _case(visit, refused.detail, 400)
+        return await _case(visit, refused.detail, 400, chosen)
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     return visit.page(
         "decide_sign.html",
@@ -158,24 +161,55 @@ def _fraud_said(visit: Visit, said: dict[str, str], known: _Known) -> str:
     return fraud if fraud in IS_FRAUD and known.notice is not None and judges(visit) else ""
 
 
-async def _case(visit: Visit, fault: str = "", status: int = 200) -> web.Response:
-    known = await visit.ask(_known, _digest(visit))
+async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = "") -> web.Response:
+    """Render the case, after waiting for the block that the query's `min_height` names."""
+    digest = _digest(visit)
+    known = await ask(visit.request, lambda look: _known(for_people(look), visit.viewer, digest))
+    decides = known.case.ended is None and _can_sign(visit)
+    is_refresh = "HX-Request" in visit.request.headers
+    payer = known.case.payment.payer
+    bank = ParticipantId(present(payer.participant, "a held payment without a payer's bank"))
+    root = account_id(chain_of(genesis_hash(visit.pages.books.genesis)), bank, 0)
+    signers: tuple[bytes, ...] = ()
+    if visit.viewer.is_customer:
+        signers = (payer.account,)
+    elif decides and not is_refresh:
+        signers = await _reviewers(visit, bank, root)
     return visit.page(
         "case.html",
         known.as_of,
         status,
         case=known.case,
-        accounts=known.accounts,
+        decides=decides,
+        signers=signers,
+        root=root,
+        chosen=chosen,
         notice=known.notice,
         judges=judges(visit),
         fault=fault,
+        poll=None if known.case.ended else f"/waiting/{digest.hex()}",
     )
+
+
+def _can_sign(visit: Visit) -> bool:
+    """Return whether the visitor can submit a decision. Supervisors only observe."""
+    can_submit = bool(visit.identity.token) and PAYING in visit.request.app
+    return can_submit and not visit.viewer.everything
+
+
+async def _reviewers(visit: Visit, bank: int, root: bytes) -> tuple[bytes, ...]:
+    """Return the bank's root account and its appointed reviewers; empty if no node responds."""
+    try:
+        appointed = await visit.request.app[PAYING].reviewers(bank, visit.identity.token)
+    except (WalletError, TimeoutError) as error:
+        log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
+        return ()
+    return (root, *(each for each in appointed if each != root))
 
 
 def _known(look: Look, viewer: Viewer, digest: bytes) -> _Known:
     case = case_of(look, viewer, digest)
-    accounts = accounts_of(look, viewer, limit=OFFERED_MAX)
-    return _Known(case, accounts, notice_of(look, viewer, case.payment), look.as_of)
+    return _Known(case, notice_of(look, viewer, case.payment), look.as_of)
 
 
 def _digest(visit: Visit) -> bytes:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
+from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
@@ -115,6 +116,7 @@ def add_pages(
             (hdrs.METH_GET, "/pay/send", for_members(paying.form)),
             (hdrs.METH_POST, "/pay/send", for_members(paying.send)),
             (hdrs.METH_POST, "/waiting/{digest}", for_members(deciding.prepare)),
+            (hdrs.METH_GET, "/waiting/{digest}/send", for_members(deciding.shown_case)),
             (hdrs.METH_POST, "/waiting/{digest}/send", for_members(deciding.send)),
             (hdrs.METH_GET, "/pay/request", for_members(paying.form)),
             (hdrs.METH_POST, "/pay/request", for_members(requests.show)),
@@ -148,6 +150,10 @@ async def _missing_pages(request: web.Request, handler: Handler) -> web.StreamRe
     try:
         return await handler(request)
     except web.HTTPNotFound:
+        page, _, fragment = request.path.partition("#")
+        if page == "/pay" and fragment:  # a mail program has percent-encoded the link's "#"
+            location = f"/pay#{quote(fragment, safe=':', errors='replace')}"
+            return web.Response(status=303, headers={**HEADERS, hdrs.LOCATION: location})
         if "text/html" not in request.headers.get(hdrs.ACCEPT, "") or request.path.startswith(
             "/v1/"
         ):

@@ -5,7 +5,7 @@ with, so nodes know who brings it. Decided here: the two steps, what they check,
 paid, since he would pay again. Not here: how a payment reaches its end (`wallet`).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from secrets import token_bytes
 from typing import Final, Protocol
@@ -44,7 +44,7 @@ from tallystick.wallet.core.signed import Signed
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
 OFFERED_MAX: Final = 50
-"""Accounts to choose from; others are typed."""
+"""Length of the list of accounts to pay from. With more accounts, the payer types one."""
 VALID_MS: Final = 600_000
 """Somebody reads what he signs, and looks for his hardware wallet."""
 ATTEMPTS_MAX: Final = 1_000
@@ -63,6 +63,10 @@ class Paying(Protocol):
 
     async def check_badge(self, badge: Badge, token: str) -> None:
         """Raise `NotSent` unless its bank's keys of today have signed it, another `WalletError` if the nodes do not tell them."""
+        ...
+
+    async def reviewers(self, bank: int, token: str) -> Sequence[bytes]:
+        """Return the bank's appointed reviewers. Raises `WalletError` or `TimeoutError`."""
         ...
 
 
@@ -264,7 +268,10 @@ async def _form(
 
 
 def offered(look: Look, viewer: Viewer) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
-    return look.as_of, accounts_of(look, viewer, limit=OFFERED_MAX), asset_codes(look)
+    """Return the accounts to pay from and the assets. With more than `OFFERED_MAX` accounts, only
+    the first is returned, as the default of a text field."""
+    accounts = accounts_of(look, viewer, limit=OFFERED_MAX + 1)
+    return look.as_of, accounts[:1] if len(accounts) > OFFERED_MAX else accounts, asset_codes(look)
 
 
 def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:

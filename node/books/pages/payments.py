@@ -23,7 +23,7 @@ from tallystick.node.books.asking import (
 )
 from tallystick.node.books.asking.notices import notice_of
 from tallystick.node.books.asking.payees import for_people
-from tallystick.node.books.asking.refunds import refunds_of
+from tallystick.node.books.asking.refunds import REFUNDS_SHOWN_MAX, refunds_of
 from tallystick.node.books.handing_out import may_have_receipt, receipt_for
 from tallystick.node.books.notice_views import Notice
 from tallystick.node.books.pages.earlier import BEFORE
@@ -112,6 +112,7 @@ async def one(visit: Visit) -> web.StreamResponse:
         payment=found,
         changes=changes,
         refunds=refunds,
+        refunds_max=REFUNDS_SHOWN_MAX,
         still=still,
         notice=notice,
         judges=judges(visit),

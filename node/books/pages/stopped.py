@@ -22,7 +22,7 @@ REASONS: Final = {
     RejectReason.MISSING_RULE: "No limit set",
 }
 """What can be chosen as the rule: each of `seeing.RULED`, with a name that fits on a phone."""
-_NAMES: Final = ("reason", "bank", "after", "day", "before")
+_NAMES: Final = ("reason", "bank", "after", "day", "before", "held_after", "ended_after")
 """What may stand in the address of the compliance page."""
 
 

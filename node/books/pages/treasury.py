@@ -23,6 +23,7 @@ from tallystick.node.books.asking import (
     usage,
 )
 from tallystick.node.books.asking.names import own_account, parties
+from tallystick.node.books.asking.turnover import Turnover, turnover
 from tallystick.node.books.pages.sequels import sequel_of
 from tallystick.node.books.pages.visits import Visit
 from tallystick.node.books.pages.writing import DAY_MS, Day, hours_of
@@ -51,6 +52,7 @@ class AssetDay:
     totals: Totals
     lowest_ms: int | None
     usage: Usage | None
+    turnover: Turnover
 
     @property
     def asset(self) -> Asset:
@@ -72,6 +74,8 @@ class Cause:
     shown: tuple[tuple[Line, KnownPayment | None], ...]
     """The newest ones, each with what was paid in its place."""
     more: int
+    is_partial: bool
+    """True if the search stopped early, so that `more` is a lower bound."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,21 +132,22 @@ def treasury(look: Look, viewer: Viewer, account_: bytes, asset: str, day: Day) 
     height = look.as_of.height
     today = between(look, day.from_ms, day.to_ms)
     party = _party(look, viewer, account_)
-    totals = statement(
-        look, viewer, account_, today.first_height, max(height, today.first_height - 1)
-    )
+    number = own_account(look, viewer, account_)
+    heights = today.first_height, max(height, today.first_height - 1)
+    totals = statement(look, viewer, account_, *heights)
     used = {each.asset.code: each for each in usage(look, viewer, account_)}
     days = tuple(
-        AssetDay(each, _time_of_lowest(look, viewer, each), used.get(each.asset.code))
-        for each in totals
-        if not look.is_past or each.payments or each.closing_minor  # or it came later
+        AssetDay(each, _time_of_lowest(look, viewer, each), used.get(each.asset.code), settled)
+        for each, settled in ((each, turnover(look, number, each, *heights)) for each in totals)
+        # On a past day, omit assets that the account only received later.
+        if not look.is_past or each.payments or each.closing_minor or settled.reserved_after_minor
     )
     charted = _charted(days, asset)
     is_banks_own = account_ == _own_account(look.genesis, party.participant)
     whole = positions(look, viewer, party.participant) if is_banks_own else ()
     listed = {each.asset.code for each in days}
     customers_alone = (
-        AssetDay(Totals(each.asset, 0, 0, 0, 0, 0, 0, None), None, None)
+        AssetDay(Totals(each.asset, 0, 0, 0, 0, 0, 0, None), None, None, Turnover())
         for each in whole
         if each.asset.code not in listed and each.balance_minor
     )
@@ -186,11 +191,11 @@ def _time_of_lowest(look: Look, viewer: Viewer, totals: Totals) -> int | None:
 
 def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tuple[Cause, ...]:
     """What the account tried to pay since then and could not, by reason, the newest first."""
-    found = [
-        each
+    pages = {
+        status: history(look, viewer, account_, Wanted(status=status, from_ms=since_ms))
         for status in (Status.REJECTED, Status.EXPIRED)
-        for each in history(look, viewer, account_, Wanted(status=status, from_ms=since_ms)).lines
-    ]
+    }
+    found = [each for page in pages.values() for each in page.lines]
     found.sort(key=lambda each: each.place, reverse=True)
     causes: dict[tuple[RejectReason | None, Status], list[Line]] = {}
     for each in found:
@@ -202,6 +207,7 @@ def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tup
                 (each, sequel_of(look, viewer, account_, each)) for each in them[:LINES_OF_CAUSE]
             ),
             max(0, len(them) - LINES_OF_CAUSE),
+            pages[cause[1]].next is not None,
         )
         for cause, them in [*causes.items()][:CAUSES]
     )

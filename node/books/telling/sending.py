@@ -4,10 +4,15 @@ A redirect is not followed, nothing is taken from the environment, and no more t
 """
 
 import asyncio
+import math
 import socket
 import ssl
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from http import HTTPStatus
 from typing import Final
 
 import aiohttp
@@ -28,6 +33,34 @@ TRUST: ssl.SSLContext | bool = True
 """The system's authorities."""
 ATTEMPT_S: Final = 15.0
 ANSWER_BYTES_MAX: Final = 16 * 1024
+RETRY_AFTER_S_MAX: Final = 86_400
+"""Longest pause that a receiver can request, so that a wrong date cannot stop delivery."""
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """The result of sending one event once."""
+
+    why: str = ""
+    """Why the event was not delivered; empty if it was."""
+    is_gone: bool = False
+    """The receiver answered 410 Gone: it wants no more events."""
+    retry_after_s: int = 0
+    """The pause that the receiver requested with `Retry-After`."""
+
+
+def retry_after_s(header: str, now_s: float) -> int:
+    """Parse `Retry-After` (RFC 9110, 10.2.3): seconds or a date. Return 0 if it is neither."""
+    text = header.strip()
+    try:
+        if text.isascii() and text.isdecimal():
+            seconds = int(text)
+        else:
+            date = parsedate_to_datetime(text)
+            seconds = math.ceil(date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now_s)
+    except (ValueError, OverflowError):
+        return 0
+    return max(0, min(seconds, RETRY_AFTER_S_MAX))
 
 
 class _Judged(AbstractResolver):
@@ -80,8 +113,8 @@ class Sending:
             timeout=aiohttp.ClientTimeout(total=ATTEMPT_S),
         )
 
-    async def attempt(self, webhook: Webhook, event_id: str, body: bytes) -> str:
-        """Send it once. Empty if it arrived, else why not: the receiver answers 2xx within `ATTEMPT_S`."""
+    async def attempt(self, webhook: Webhook, event_id: str, body: bytes) -> Attempt:
+        """Send the event once. It is delivered if the receiver answers 2xx within `ATTEMPT_S`."""
         try:
             target = target_of(webhook.url, self._allowed)
             if ":" in target.host or target.host.replace(".", "").isdigit():
@@ -94,13 +127,19 @@ class Sending:
                 allow_redirects=False,
             ) as response:
                 await response.content.read(ANSWER_BYTES_MAX)
-                return "" if 200 <= response.status < 300 else f"it answered {response.status}"
+                if 200 <= response.status < 300:
+                    return Attempt()
+                return Attempt(
+                    f"it answered {response.status}",
+                    response.status == HTTPStatus.GONE,
+                    retry_after_s(response.headers.get("Retry-After", ""), time.time()),
+                )
         except Refused as refused:
-            return refused.detail
+            return Attempt(refused.detail)
         except TimeoutError:
-            return f"no answer within {ATTEMPT_S:.0f} seconds"
+            return Attempt(f"no answer within {ATTEMPT_S:.0f} seconds")
         except (aiohttp.ClientError, OSError) as error:
-            return f"{type(error).__name__}: {error}"
+            return Attempt(f"{type(error).__name__}: {error}")
 
     async def close(self) -> None:
         await self._session.close()

@@ -14,6 +14,7 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.kept.sealing import HOUSE, WEBHOOK, holders, people_in, written
 from tallystick.node.books.kept.tables import DELIVERIES, WEBHOOKS
+from tallystick.node.books.places import place_at, place_from
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.telling.signing import new_secret
 from tallystick.node.people.vault import Vault
@@ -25,6 +26,12 @@ WAITING_MAX: Final = 1_000
 PAUSES_S: Final = (5, 60, 300, *(1_800,) * 144)
 """Before the second attempt, the third and so on: three days in all. Then a person has to ask for it. None is longer than half an hour, since
 a receiver that was down for long gets nothing until the next attempt: new events wait as well once there are `WAITING_MAX`."""
+
+ACTIVE: Final = "active"
+PAUSED: Final = "paused"
+"""The receiver sent `Retry-After`. The column `held_ms` contains the end of the pause."""
+DISABLED: Final = "disabled"
+"""The receiver answered 410 Gone. Nothing is sent until the owner calls `send_again`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +47,7 @@ class Webhook:
     position: int
     waiting: int = 0
     given_up: int = 0
+    state: str = ACTIVE
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +81,7 @@ def add(
         **sealed_columns(vault, written_viewer(viewer), (secret,)),
         "maker": vault.tokens(written_viewer(viewer), WEBHOOK)[0],
         "account": account,
-        "state": "active",
+        "state": ACTIVE,
         "position": position,
         "made_ms": now_ms,
         "held_ms": 0,
@@ -125,13 +133,22 @@ def change_secret(connection: Connection, vault: Vault, viewer: Viewer, number: 
 
 
 def undelivered(
-    connection: Connection, vault: Vault, viewer: Viewer, number: int, most: int
+    connection: Connection,
+    vault: Vault,
+    viewer: Viewer,
+    number: int,
+    most: int,
+    after: tuple[int, int] = (-1, 0),
 ) -> list[Delivery]:
-    """What has not arrived, the oldest first."""
+    """Return undelivered events, oldest first. `after` is the (position, side) of the cursor."""
     one(connection, vault, viewer, number)
     rows = connection.execute(
         select(DELIVERIES)
-        .where(DELIVERIES.c.webhook == number)
+        .where(
+            DELIVERIES.c.webhook == number,
+            DELIVERIES.c.position >= after[0],
+            (DELIVERIES.c.position > after[0]) | (DELIVERIES.c.side > after[1]),
+        )
         .order_by(DELIVERIES.c.position, DELIVERIES.c.side)
         .limit(most)
     )
@@ -141,8 +158,11 @@ def undelivered(
 def send_again(
     connection: Connection, vault: Vault, viewer: Viewer, number: int, now_ms: int
 ) -> int:
-    """Try everything that has not arrived anew, from the first pause on. How many that are."""
+    """Restart the retries of all undelivered events, and return their number. A paused or disabled
+    webhook becomes active."""
     one(connection, vault, viewer, number)
+    stopped = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state != ACTIVE)
+    connection.execute(stopped.values(state=ACTIVE, held_ms=0))
     statement = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
     return connection.execute(statement.values(next_ms=now_ms, attempts=0)).rowcount
 
@@ -152,16 +172,34 @@ def send_again(
 
 def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> list[Webhook]:
     """Webhooks that nobody cares for, taken until then."""
-    free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state == "active")
+    free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
     taken = connection.execute(
-        update(WEBHOOKS).where(free).values(held_ms=until_ms).returning(*WEBHOOKS.c)
+        update(WEBHOOKS).where(free).values(state=ACTIVE, held_ms=until_ms).returning(*WEBHOOKS.c)
     )
     return read(vault, taken.all())
 
 
 def let_go(connection: Connection, number: int) -> None:
     """Another server may care for it at once."""
-    connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(held_ms=0))
+    active = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
+    connection.execute(active.values(held_ms=0))
+
+
+def pause(connection: Connection, number: int, until_ms: int) -> None:
+    """Send neither retries nor new events before this time."""
+    webhook = update(WEBHOOKS).where(WEBHOOKS.c.number == number)
+    connection.execute(webhook.values(state=PAUSED, held_ms=until_ms))
+    early = update(DELIVERIES).where(
+        DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms < until_ms
+    )
+    connection.execute(early.values(next_ms=until_ms))
+
+
+def disable(connection: Connection, number: int) -> None:
+    """Stop all delivery. The position and the undelivered events are kept for `send_again`."""
+    connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(state=DISABLED))
+    pending = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
+    connection.execute(pending.values(next_ms=None))
 
 
 def due(connection: Connection, number: int, now_ms: int, most: int) -> list[Delivery]:
@@ -228,6 +266,19 @@ def told(
         )
 
 
+def event_id(position: int, side: int) -> str:
+    """Return the `webhook-id` of an event, such as `48210-17-0`. Receivers deduplicate on it."""
+    return f"{place_at(position)}-{side}"
+
+
+def event_from(text: str) -> tuple[int, int]:
+    """Return the (position, side) of an event id. Raises `Refused(BAD_REQUEST)`."""
+    place, _, side = text.rpartition("-")
+    if side not in ("0", "1") or "-" not in place:
+        raise Refused(RejectReason.BAD_REQUEST, "after must be an event id, such as 48210-17-0.")
+    return place_from(place).position, int(side)
+
+
 def _next_ms(attempts: int, now_ms: int) -> int | None:
     return now_ms + 1_000 * PAUSES_S[attempts] if attempts < len(PAUSES_S) else None
 
@@ -266,7 +317,9 @@ def _webhook(row: Row[Any], said: bytes) -> Webhook:
     viewer, *secrets = json.loads(said)
     name, everything, participant, accounts = json.loads(viewer)
     maker = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
-    return Webhook(row.number, row.url, tuple(secrets), maker, row.account, row.position)
+    return Webhook(
+        row.number, row.url, tuple(secrets), maker, row.account, row.position, state=row.state
+    )
 
 
 def _delivery(row: Row[tuple[object, ...]]) -> Delivery:

@@ -1,7 +1,7 @@
 """Tells every webhook what has happened since it was told last, and again what has not arrived.
 
-At least once, in no promised order: an event's id is its place on the ledger, so whoever stores it with his own work handles each
-once. Of several servers one cares for a webhook at a time; if it dies, another takes over when its time has run out.
+At least once, in no promised order: an event's id follows from its ledger position, so receivers can deduplicate on
+it. Of several servers one cares for a webhook at a time; if it dies, another takes over when its time has run out.
 """
 
 import asyncio
@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 import structlog
+from sqlalchemy import Connection
 
 from tallystick.network.background import in_background
 from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.node.books.database import Database
-from tallystick.node.books.places import place_at
 from tallystick.node.books.telling import webhooks
-from tallystick.node.books.telling.sending import Sending
+from tallystick.node.books.telling.sending import Attempt, Sending
 from tallystick.node.books.telling.webhooks import Delivery, Webhook
 from tallystick.node.people.vault import Vault
 
@@ -53,6 +53,10 @@ class Events(Protocol):
     async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """The event at a place, to send it again. None if the webhook's owner may no longer see it."""
         ...
+
+
+class _Suspended(Exception):
+    """The receiver has paused or disabled its webhook, which ends this server's lease on it."""
 
 
 class Worker:
@@ -120,9 +124,12 @@ class Worker:
                     await asyncio.sleep(LOOK_S)
                 webhook = replace(webhook, position=position)
             await self._database.write(webhooks.let_go, webhook.number)
+        except _Suspended as suspended:
+            log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
         except OperationalError as error:
             log.warning("a webhook waits", webhook=webhook.number, why=str(error))
-        del self._caring[webhook.number]
+        if self._caring.get(webhook.number) is asyncio.current_task():  # not taken again meanwhile
+            del self._caring[webhook.number]
 
     async def _tell_new(self, webhook: Webhook) -> int:
         """Send the next new events. Returns the position up to which all have been sent or kept for another try."""
@@ -145,16 +152,30 @@ class Worker:
     async def _tell(
         self, webhook: Webhook, pairs: Sequence[tuple[Delivery, Event | None]], position: int | None
     ) -> None:
-        async def attempt(delivery: Delivery, event: Event | None) -> Delivery:
-            if event is None:
-                return replace(delivery, why="")
-            name = f"{place_at(event.position)}-{event.side}"
-            return replace(delivery, why=await self._sending.attempt(webhook, name, event.body))
+        """Send events and store the results. Raises `_Suspended` if the receiver asks to stop."""
 
-        done = await asyncio.gather(*(attempt(*pair) for pair in pairs))
+        async def attempt(event: Event | None) -> Attempt:
+            if event is None:
+                return Attempt()
+            name = webhooks.event_id(event.position, event.side)
+            return await self._sending.attempt(webhook, name, event.body)
+
+        attempts = await asyncio.gather(*(attempt(event) for _, event in pairs))
+        done = [replace(pair[0], why=each.why) for pair, each in zip(pairs, attempts, strict=True)]
         arrived, failed = [x for x in done if not x.why], [x for x in done if x.why]
         if failed:
             log.info("not arrived", webhook=webhook.number, events=len(failed), why=failed[0].why)
-        await self._database.write(
-            webhooks.told, webhook.number, position, arrived, failed, self._now_ms()
-        )
+        is_gone = any(each.is_gone for each in attempts)
+        pause_s = max((each.retry_after_s for each in attempts), default=0)
+        now_ms = self._now_ms()
+
+        def store(connection: Connection) -> None:
+            webhooks.told(connection, webhook.number, position, arrived, failed, now_ms)
+            if is_gone:
+                webhooks.disable(connection, webhook.number)
+            elif pause_s:
+                webhooks.pause(connection, webhook.number, now_ms + 1_000 * pause_s)
+
+        await self._database.write(store)
+        if is_gone or pause_s:
+            raise _Suspended("410 Gone" if is_gone else f"Retry-After: {pause_s}")

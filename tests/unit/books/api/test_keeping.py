@@ -151,6 +151,24 @@ def test_a_shop_is_told_of_its_payment(stage, day, shop):
     assert stage.get("/v1/webhooks", token).document == {"webhooks": []}
 
 
+def test_undelivered_events_are_listed_page_by_page(stage, day, shop):
+    token = stage.bank(day.bob)
+    url = f"https://127.0.0.1:{shop.port}/paid"
+    number = call(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
+    lost = [
+        webhooks.Delivery(at // 2, at % 2, len(webhooks.PAUSES_S), None, "down")
+        for at in range(1, 203)
+    ]
+    stage.run(stage.database.write(webhooks.told, number, None, [], lost, 1))
+    path = f"/v1/webhooks/{number}/undelivered"
+    first = stage.get(path, token).document
+    second = stage.get(f"{path}?after={first['next']}", token).document
+    assert (len(first["events"]), first["next"], second["next"]) == (200, "0-100-0", None)
+    assert [each["id"] for each in second["events"]] == ["0-100-1", "0-101-0"]
+    assert stage.get(f"{path}?after=7-0", token).status == 400
+    call(stage, "DELETE", f"/v1/webhooks/{number}", token)
+
+
 def test_what_was_given_up_is_counted_and_comes_when_the_bank_asks_for_it(stage, day, shop):
     token = stage.bank(day.bob)
     url = f"https://127.0.0.1:{shop.port}/paid"

@@ -6,15 +6,18 @@ import pytest
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.books.asking import Wanted, entries, history
+from tallystick.node.books.asking import Wanted, entries, history, payer_activity, statement
 from tallystick.node.books.asking.holders import usage
+from tallystick.node.books.asking.names import own_account
 from tallystick.node.books.asking.past import as_of
+from tallystick.node.books.asking.turnover import turnover
 from tallystick.node.books.asking.waiting import decided, waiting
 from tallystick.node.books.database import Database
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
 from tallystick.node.books.views import Case
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, filled_books
+from tests.books.lively import lively
 from tests.books.waiting import waiting_town
 
 OFFICER = Viewer("officer", participant=ALDER)
@@ -25,14 +28,14 @@ async def test_the_list_of_work_has_what_waits_and_the_day_what_was_decided(
 ) -> None:
     stage = waiting_town()
     books = await filled_books(database, stage.town)
-    (case,) = await books.ask(waiting, OFFICER)
+    (case,) = (await books.ask(waiting, OFFICER)).cases
     assert case.digest == stage.began["waits"].digest
     assert (case.payment.status, case.ended, case.decisions) == (Status.HELD, None, ())
     assert [each.rule for each in case.payment.findings] == [1, 2, 4]
     done = await books.ask(decided, OFFICER, 1, len(stage.town.blocks))
     assert [
         (each.ended.status if each.ended else None, [ruled.officer.account for ruled in each.decisions])
-        for each in done
+        for each in done.cases
     ] == [
         (Status.SETTLED, [stage.officer.account]),
         (Status.REJECTED, [stage.officer.account]),
@@ -48,7 +51,7 @@ async def test_a_past_day_shows_what_waited_then(database: Database) -> None:
     then_ms = stage.town.blocks[height].header.time_ms
 
     def waited(look: Look) -> tuple[Case, ...]:
-        return waiting(as_of(look, then_ms), OFFICER)
+        return waiting(as_of(look, then_ms), OFFICER).cases
 
     found = await books.ask(waited)
     assert [each.digest for each in found] == [each.digest for each in stage.began.values()]
@@ -92,7 +95,7 @@ async def test_who_may_know_of_a_case(
         "payee's bank": Viewer("c", participant=BIRCH),
         "payee": Viewer("d", participant=BIRCH, accounts=frozenset({stage.bob.account})),
     }[side]
-    found = await books.ask(waiting, viewer)
+    found = (await books.ask(waiting, viewer)).cases
     assert len(found) == cases
     for case in found:
         assert bool(case.payment.findings) == findings
@@ -106,7 +109,7 @@ async def test_what_a_payer_usually_does_is_told_beside_the_case(database: Datab
     town.seal(*(town.pays(stage.alice, stage.bob, minor) for minor in (1_00, 2_00, 9_00)))
     town.seal(town.may_wait(stage.alice, stage.bob, CAP_MINOR + 9))
     books = await filled_books(database, town)
-    *_, case = await books.ask(waiting, OFFICER)
+    *_, case = (await books.ask(waiting, OFFICER)).cases
     usual = case.usual
     assert usual is not None
     # With the one that a person let go.
@@ -146,3 +149,39 @@ async def test_histories_and_streams_tell_each_step_to_whom_it_concerns(database
         "payer": [(Status.HELD, -minor), (Status.SETTLED, 0)],
         "payee": [(Status.SETTLED, minor)],
     }
+
+
+@pytest.mark.parametrize(("sent", "is_partial"), [(1, False), (2, True)])
+async def test_later_payments_beyond_the_limit_are_marked_as_partial(
+    database: Database, monkeypatch: pytest.MonkeyPatch, sent: int, is_partial: bool
+) -> None:
+    monkeypatch.setattr(payer_activity, "SETTLED_MAX", 2)
+    stage = waiting_town()  # its released payment is the first one that counts
+    stage.town.seal(*(stage.town.pays(stage.alice, stage.bob, 1_00) for _ in range(sent)))
+    books = await filled_books(database, stage.town)
+    (case,) = (await books.ask(waiting, OFFICER)).cases
+    assert [(each.payments, each.is_partial) for each in case.since_held or ()] == [(2, is_partial)]
+
+
+async def test_turnover_of_any_period_is_what_settled_in_it(database: Database) -> None:
+    story = lively()
+    books, blocks = await filled_books(database, story.town), story.town.blocks
+    alice = story.alice.account
+    own = [(ms, minor) for ms, who, code, minor in story.booked if (who, code) == (alice, "USD")]
+
+    def check(look: Look) -> int:
+        number, changes = own_account(look, OFFICER, alice), 0
+        for first in range(1, len(blocks), 2):
+            last = min(first + first % 7, len(blocks))
+            (totals,) = statement(look, OFFICER, alice, first, last, "USD")
+            found = turnover(look, number, totals, first, last)
+            begin, end = (blocks[at - 1].header.time_ms for at in (first, last))
+            moved = [minor for ms, minor in own if begin <= ms <= end]
+            assert found.received_minor == sum(each for each in moved if each > 0)
+            assert found.paid_minor == -sum(each for each in moved if each < 0)
+            net = sum(moved) - found.newly_reserved_minor
+            assert totals.opening_minor + net == totals.closing_minor
+            changes += found.newly_reserved_minor != 0
+        return changes
+
+    assert await books.ask(check) > 1

@@ -28,6 +28,9 @@ class Nodes:
 
     heard: list[Signed] = field(default_factory=list)
 
+    async def reviewers(self, bank: int, token: str) -> list[bytes]:
+        return []
+
     async def send(self, signed: Signed, token: str) -> Any:
         self.heard.append(signed)
         raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)

@@ -41,6 +41,9 @@ class Nodes:
 
     outcome: object = None
 
+    async def reviewers(self, bank: int, token: str) -> list[bytes]:
+        return []
+
     async def send(self, signed, token):
         if self.outcome is None:
             raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)

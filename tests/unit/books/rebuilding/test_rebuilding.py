@@ -166,3 +166,11 @@ async def test_tables_of_an_older_release_are_made_anew_and_those_of_a_newer_one
     ):
         with pytest.raises(OperationalError, match="a newer release"):
             await attempt
+
+
+async def test_a_short_rebuild_reports_the_height_that_it_reached(database: Database) -> None:
+    town, reached = random_town(2, blocks=5, payments=2, customers=4), []
+    await database.write(begin_books, town.genesis)
+    await database.write(follow, BlockWriter(), checked(town))
+    await rebuild(database, town.genesis, lambda *heights: reached.append(heights), left_s=0)
+    assert reached == [(len(town.blocks), len(town.blocks))]

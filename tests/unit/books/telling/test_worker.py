@@ -15,7 +15,7 @@ from tallystick.node.books.kept.migrating import migrate
 from tallystick.node.books.places import Place
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.telling import webhooks
-from tallystick.node.books.telling.sending import Sending
+from tallystick.node.books.telling.sending import RETRY_AFTER_S_MAX, Sending, retry_after_s
 from tallystick.node.books.telling.signing import headers
 from tallystick.node.books.telling.worker import Event, Worker
 
@@ -27,6 +27,7 @@ class Receiver:
 
     def __init__(self):
         self.status = 200
+        self.headers = {"Location": "/elsewhere"}
         self.told, self.refused = [], 0
         self.changed = asyncio.Condition()
 
@@ -41,7 +42,7 @@ class Receiver:
             else:
                 self.refused += 1
             self.changed.notify_all()
-        return web.Response(status=self.status, headers={"Location": "/elsewhere"})
+        return web.Response(status=self.status, headers=self.headers)
 
     async def until(self, true):
         async with self.changed, asyncio.timeout(120):
@@ -219,3 +220,60 @@ async def test_nobody_sees_or_ends_a_strangers(database, vault, receiver):
             await database.write(work, vault, stranger, webhook.number)
     changed = await database.write(webhooks.change_secret, vault, BANK, webhook.number)
     assert changed.secrets[1:] == webhook.secrets
+
+
+async def first_failures(database, vault, receiver, webhook):
+    """Run a worker until it has stored the results of its first batch; return the webhook."""
+    worker = worker_of(database, vault, receiver, Ledger(40))
+    await worker.start()
+    async with asyncio.timeout(120):
+        while not await kept(database, vault, webhook):
+            await asyncio.sleep(0.01)
+    await worker.stop()
+    return await database.read(webhooks.one, vault, BANK, webhook.number)
+
+
+async def delivers_everything(database, vault, receiver, now_ms):
+    receiver.status = 200
+    worker = worker_of(database, vault, receiver, Ledger(40), lambda: now_ms)
+    await worker.start()
+    await receiver.until(lambda: len(receiver.told) >= 40)
+    await worker.stop()
+    assert sorted(number for _, number in receiver.told) == list(range(1, 41))
+
+
+async def test_410_disables_the_webhook_until_its_owner_resumes_it(database, vault, receiver):
+    webhook = await added(database, vault, receiver)
+    receiver.status = 410
+    shown = await first_failures(database, vault, receiver, webhook)
+    assert (shown.state, shown.waiting, shown.given_up) == ("disabled", 0, 32)
+    assert await database.write(webhooks.take, vault, 10**12, 10**13) == []
+    assert receiver.refused == 32
+    await database.write(webhooks.send_again, vault, BANK, webhook.number, 1_000)
+    await delivers_everything(database, vault, receiver, 1_000)
+
+
+@pytest.mark.parametrize("status", [429, 503])
+async def test_retry_after_delays_retries_and_new_events(database, vault, receiver, status):
+    webhook = await added(database, vault, receiver)
+    receiver.status, receiver.headers = status, {"Retry-After": "120"}
+    shown = await first_failures(database, vault, receiver, webhook)
+    assert (shown.state, shown.waiting, receiver.refused) == ("paused", 32, 32)
+    assert {each.next_ms for each in await kept(database, vault, webhook)} == {121_000}
+    assert await database.write(webhooks.take, vault, 120_999, 200_000) == []
+    await delivers_everything(database, vault, receiver, 121_001)
+
+
+@pytest.mark.parametrize(
+    ("header", "seconds"),
+    [
+        (" 120 ", 120),
+        ("Thu, 01 Jan 1970 00:20:00 GMT", 200),
+        ("Thu Jan  1 00:20:00 1970", 200),
+        ("Thu, 01 Jan 1970 00:00:01 GMT", 0),
+        ("9" * 40, RETRY_AFTER_S_MAX),
+        *((text, 0) for text in ("", "-5", "soon", "²")),
+    ],
+)
+def test_retry_after_is_seconds_or_a_date(header, seconds):
+    assert retry_after_s(header, now_s=1_000) == seconds
