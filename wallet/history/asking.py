@@ -48,6 +48,7 @@ from tallystick.wallet.history.entries import (
 )
 from tallystick.wallet.history.lines import decode_line
 from tallystick.wallet.history.proving import check_period, proven
+from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
 from tallystick.wallet.node_reader import Reader
 
 if TYPE_CHECKING:
@@ -135,6 +136,34 @@ class Asking:
         if any(not (one > two if newest_first else one < two) for one, two in pairwise(places)):
             raise Untrusted("the books told a payment twice, or out of order")
         return found
+
+    async def request_payments(
+        self, account: "AccountId", commitment: bytes, receipts: bool, reached: int
+    ) -> RequestPayments:
+        """Return all payments into the account that name a request, as of block `reached` or later.
+
+        Raises:
+            Untrusted: A payment is repeated, out of order, or does not name the request.
+        """
+        path = f"/v1/accounts/{account.hex()}/requests/{commitment.hex()}"
+        entries: list[Entry] = []
+        last, after = (-1, -1), None
+        while True:
+            page = await self._get(path, {"after": after}, RequestPaymentsAnswer, reached)
+            lines = [decode_line(each) for each in page.lines]
+            for line in await self._with_receipts(lines) if receipts else lines:
+                entry = proven(self._checker, account, line) if receipts else entry_of(line)
+                if place_from(entry.place) <= last:
+                    raise Untrusted("the books service repeated a payment, or broke the order")
+                last = place_from(entry.place)
+                if entry.status not in STATUSES:
+                    continue
+                if not entry.received or entry.request != commitment:
+                    raise Untrusted("the books service listed a payment of another request")
+                entries.append(entry)
+            if page.next is None or not lines:
+                return RequestPayments(tuple(entries), page.processing, page.as_of)
+            after = page.next
 
     async def _with_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
         """The same lines, each with the receipt of its place."""

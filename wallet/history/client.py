@@ -17,6 +17,7 @@ from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
 from tallystick.wallet.history.listening import Listening
 from tallystick.wallet.history.orders import Orders
 from tallystick.wallet.history.payees import Payees
+from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.saving import save
 from tallystick.wallet.network_file import EndpointEntry
 from tallystick.wallet.node_reader import Reader
@@ -96,6 +97,14 @@ class BooksClient:
         """
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         await self._asking.wait_for(account, min(height, reached or height))
+
+    async def request_payments(
+        self, account: "AccountId", commitment: bytes, receipts: bool
+    ) -> RequestPayments:
+        """Return the payments for a request, as of a block at least as new as the nodes' height."""
+        reached = await self._nodes.height(self._endpoints.patience.answer_s)
+        found = await self._asking.request_payments(account, commitment, receipts, reached)
+        return replace(found, entries=tuple(map(self.orders.named, found.entries)))
 
     async def cases(self) -> tuple[CaseAnswer, ...]:
         """See `Asking.cases`."""

@@ -1,0 +1,35 @@
+"""The books service's response about the payments of one payment request."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec import Struct
+
+from tallystick.wallet.answers import Text
+from tallystick.wallet.history.entries import AsOfAnswer, Entry, Minor, Place
+
+
+class ProcessingAnswer(Struct, frozen=True):
+    """A payment that is ordered but not final. The payee gets no receipt for it."""
+
+    asset: Text
+    amount_minor: Minor
+
+
+class RequestPaymentsAnswer(Struct, frozen=True):
+    """One page of the route `request_payments`."""
+
+    lines: tuple[dict[str, Any], ...]
+    processing: tuple[ProcessingAnswer, ...]
+    as_of: AsOfAnswer
+    next: Place | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RequestPayments:
+    """All payments for a request, as of one block."""
+
+    entries: tuple[Entry, ...]
+    """Settled payments, oldest first."""
+    processing: tuple[ProcessingAnswer, ...]
+    as_of: AsOfAnswer
