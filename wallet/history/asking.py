@@ -317,24 +317,32 @@ class Asking:
 
     async def cases(self, reached: int) -> tuple[CaseAnswer, ...]:
         """What waits for a person, as the books list it: nothing of it is proven. `reached`: the ledger's height, 0 if nobody could tell."""
-        return await self._cases({}, reached)
+        page = await self._cases({}, reached)
+        found, last = list(page.cases), (0, 0)
+        while page.next is not None:
+            if not page.cases or place_from(page.next) <= last:
+                raise Untrusted("the books service returned a cursor that does not advance")
+            last = place_from(page.next)
+            page = await self._cases({"after": page.next}, reached)
+            found += page.cases
+        return tuple(found)
 
     async def case(self, digest: bytes, reached: int) -> CaseAnswer:
         """One payment that waits or did, as the books say. `NotFound` if they know of none."""
-        found = await self._cases({"digest": digest.hex()}, reached)
+        found = (await self._cases({"digest": digest.hex()}, reached)).cases
         if not found:
             raise NotFound("The books know of no such payment that waits.")
         return found[0]
 
-    async def _cases(self, filters: Filters, reached: int) -> tuple[CaseAnswer, ...]:
+    async def _cases(self, filters: Filters, reached: int) -> CasesAnswer:
         """Return the cases as of block `reached`, since somebody else may have paid just now. Books that are far behind tell what they have."""
         if reached > self._checker.height:
             try:
-                return (await self._get("/v1/waiting", filters, CasesAnswer, reached)).cases
+                return await self._get("/v1/waiting", filters, CasesAnswer, reached)
             except NotTaken as refusal:
                 if refusal.reason is not RejectReason.NOT_READY:
                     raise
-        return (await self._get("/v1/waiting", filters, CasesAnswer)).cases
+        return await self._get("/v1/waiting", filters, CasesAnswer)
 
     async def wait_for(self, account: "AccountId", height: int) -> None:
         """Wait until the books service has indexed a block. Raises `NotTaken` (NOT_READY) if it lags."""

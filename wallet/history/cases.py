@@ -14,7 +14,7 @@ from tallystick.network.proofs.printing import readable
 from tallystick.network.wire.ids import TxDigest
 from tallystick.wallet.answers import HexText, Text
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, decimal_of
+from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, Place, decimal_of
 
 
 class NamedAnswer(Struct, frozen=True):
@@ -59,7 +59,7 @@ class CaseAnswer(Struct, frozen=True):
 
 class CasesAnswer(Struct, frozen=True):
     cases: tuple[CaseAnswer, ...]
-    next: Text | None = None
+    next: Place | None = None
 
 
 @dataclass(frozen=True, slots=True)
