@@ -92,7 +92,7 @@ def _cards(text: str) -> Iterator[tuple[int, int]]:
         for last in (2, 1):
             end = found.end(last)
             if end > 0 and _is_card(_digits(text[found.start() : end])):
-                if not _is_within_other(text, found.start()):
+                if not _is_within_other(text, found.start()) and not _is_siret(text, found):
                     behind = end
                     yield found.start(), end
                 break
@@ -104,6 +104,18 @@ def _is_within_other(text: str, begin: int) -> bool:
         found.start() <= begin < (found.end() if found["uuid"] else _end_of_97(found))
         for found in _OTHERS.finditer(text)
     )
+
+
+def _is_siret(text: str, found: re.Match[str]) -> bool:
+    """Return whether 14 digits with a valid Luhn digit are a French establishment number (SIRET).
+
+    Its first nine digits (the SIREN) have a valid Luhn digit too. So do those of one card number in
+    ten, so in the range 36, where Diners Club still issues 14 digits, it also needs its label.
+    """
+    digits = _digits(found[1])
+    if len(found[1]) != 14 or not _luhn(digits[:9]):
+        return False
+    return not digits.startswith("36") or "siret" in text[: found.start()][-16:].casefold()
 
 
 def _digits(text: str) -> str:

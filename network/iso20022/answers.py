@@ -1,17 +1,21 @@
-"""Writes what a bank's payment hub is told of its messages: pacs.002, camt.029 and admi.002, and hands on messages for the payee's bank.
+"""Writes what a bank's payment hub is told of its messages: pacs.002, pain.002, camt.029 and admi.002, and hands on messages for the payee's bank.
 
 Values in, a whole file out. Which status and reason are true is decided by whoever calls; the reports are in `reports`.
 """
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final, TypeVar
+from html import unescape
+from textwrap import wrap
+from typing import Final, NamedTuple, TypeVar
 
 from tallystick.network.iso20022 import values
+from tallystick.network.iso20022.formats import BIC_2009
 from tallystick.network.iso20022.messages import NAMESPACE, Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
+from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.writing import (
     agent,
     branch,
@@ -31,6 +35,21 @@ RECALL_STATUS: Final = {"CNCL": "ACCR", "RJCR": "RJCR", "PDCR": "PDCR"}
 
 _TEXT_LINES_MAX: Final = 2
 """Lines of 105 characters that CBPR+ allows beside a reason."""
+_CUSTOMER_LINES_MAX: Final = 5
+"""Lines in a pain.002, which has to hold a whole validation error."""
+_LINE_LENGTH_MAX: Final = 105
+
+_STATUS: Final = re.compile(r"<TxSts>([^<]*)<")
+_REASON: Final = re.compile(r"<Rsn><(?:Cd|Prtry)>([^<]*)<")
+_TEXT: Final = re.compile(r"<AddtlInf>([^<]*)<")
+
+
+class Status(NamedTuple):
+    """What a status report says about its payment."""
+
+    status: str
+    reason: str | None
+    text: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +129,95 @@ def payment_status(
     )
     name = "pacs.002.001.10"
     return file(answer_header(by, about.header, name, now, number), document(name, content))
+
+
+def order_status(
+    by: Writer,
+    about: Message,
+    order: int,
+    status: Status,
+    now: datetime,
+    number: str,
+    entry: str | None = None,
+) -> bytes:
+    """Return a pain.002 with the status of one order of a pain.001.
+
+    Args:
+        about: The pain.001. Version 03 gets pain.002.001.03, version 09 gets pain.002.001.10.
+        order: The order's position in the customer's message, from 1.
+        number: The report's own message id.
+        entry: The reference of the booked entry in statements.
+    """
+    content = about.content
+    if not isinstance(content, values.Initiation):
+        raise TypeError(f"a {about.name} contains no customer orders")
+    orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
+    batch_id, ordered = _nth(orders, order if len(orders) > 1 else 1)
+    transaction = branch(
+        "TxInfAndSts",
+        leaf("StsId", str(order)),
+        leaf("OrgnlInstrId", ordered.ids.instruction),
+        leaf("OrgnlEndToEndId", ordered.ids.end_to_end),
+        leaf("OrgnlUETR", ordered.ids.uetr, 36),
+        leaf("TxSts", status.status, 4),
+        _customer_reason(by, about, status.reason, status.text),
+        leaf("AcctSvcrRef", entry),
+    )
+    batch = branch("OrgnlPmtInfAndSts", leaf("OrgnlPmtInfId", batch_id), transaction)
+    group = leaf("OrgnlCreDtTm", content.created)
+    return _customer_report(by, about, content.message_id, group, batch, now, number)
+
+
+def orders_rejected(
+    by: Writer, about: Message, reason: str, text: str, now: datetime, number: str
+) -> bytes:
+    """Return a pain.002 that rejects a whole pain.001, which may have validation errors."""
+    message_id = about.reference if about.content is None else about.content.message_id
+    group = leaf("GrpSts", "RJCT") + _customer_reason(by, about, reason, text)
+    return _customer_report(by, about, message_id or "NOTPROVIDED", group, "", now, number)
+
+
+def status_in(answer: bytes) -> Status | None:
+    """Return the payment status in a pacs.002 or pain.002 that this module wrote, else None."""
+    text = answer.decode()
+    status, reason = _STATUS.search(text), _REASON.search(text)
+    if status is None:
+        return None
+    explanation = unescape("".join(_TEXT.findall(text))) or None
+    return Status(status[1], unescape(reason[1]) if reason else None, explanation)
+
+
+def _customer_report(
+    by: Writer, about: Message, message_id: str, group: str, batch: str, now: datetime, number: str
+) -> bytes:
+    """Return a pain.002 file in the version that corresponds to the pain.001."""
+    name, bank = "pain.002.001.10", agent("DbtrAgt", by.agent)
+    if about.name == PAIN_001_2009:
+        name, bank = (
+            "pain.002.001.03",
+            agent("DbtrAgt", _in_2009(by).agent).replace("BICFI>", "BIC>"),
+        )
+    original = leaf("OrgnlMsgId", message_id) + leaf("OrgnlMsgNmId", about.name)
+    content = branch(
+        "CstmrPmtStsRpt",
+        branch("GrpHdr", _number("MsgId", number), moment("CreDtTm", now), bank),
+        branch("OrgnlGrpInfAndSts", original, group),
+        batch,
+    )
+    return file(answer_header(by, about.header, name, now, number), document(name, content))
+
+
+def _customer_reason(by: Writer, about: Message, reason: str | None, text: str | None) -> str:
+    if about.name == PAIN_001_2009:
+        return _reason("StsRsnInf", _in_2009(by), reason, text, "BICOrBEI", _CUSTOMER_LINES_MAX)
+    return _reason("StsRsnInf", by, reason, text, lines_max=_CUSTOMER_LINES_MAX)
+
+
+def _in_2009(by: Writer) -> Writer:
+    """Identify the bank by name if the 2009 schemas do not allow its BIC."""
+    if by.bic is None or re.fullmatch(BIC_2009, by.bic):
+        return by
+    return replace(by, bic=None, name=by.name or by.bic)
 
 
 def recall_resolution(
@@ -275,17 +383,33 @@ def _number(tag: str, number: str) -> str:
     return leaf(tag, number)
 
 
-def _reason(tag: str, by: Writer, reason: str | None, text: str | None) -> str:
+def _reason(
+    tag: str,
+    by: Writer,
+    reason: str | None,
+    text: str | None,
+    bic_tag: str = "AnyBIC",
+    lines_max: int = _TEXT_LINES_MAX,
+) -> str:
     """Who gives which reason; nothing if there is none."""
     if not reason and not text:
         return ""
-    company = branch("Id", branch("OrgId", leaf("AnyBIC", by.bic)))
+    company = branch("Id", branch("OrgId", leaf(bic_tag, by.bic)))
     origin = branch("Orgtr", "" if company else leaf("Nm", by.name, 140), company)
-    words, room = " ".join((text or "").split()), 105 * _TEXT_LINES_MAX
-    if len(words) > room:
-        words = words[: room - 3] + "..."
-    lines = (leaf("AddtlInf", words[at : at + 105], 105) for at in range(0, len(words), 105))
+    lines = (leaf("AddtlInf", line, _LINE_LENGTH_MAX) for line in _wrapped(text or "", lines_max))
     return branch(tag, origin, code("Rsn", reason), *lines)
+
+
+def _wrapped(text: str, lines_max: int) -> list[str]:
+    """Split a text into lines between words. Lines keep their spaces, so they join to the text."""
+    return wrap(
+        " ".join(text.split()),
+        _LINE_LENGTH_MAX,
+        drop_whitespace=False,
+        break_on_hyphens=False,
+        max_lines=lines_max,
+        placeholder="...",
+    )
 
 
 def answer_header(

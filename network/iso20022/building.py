@@ -7,7 +7,9 @@ from itertools import takewhile
 from typing import Final, TypeVar
 
 from tallystick.network.iso20022 import values
+from tallystick.network.iso20022.canonical import Writer
 from tallystick.network.iso20022.tree import Amount, Element
+from tallystick.network.iso20022.versions import PAIN_001_2009, converted_from_2009
 from tallystick.network.wire.faults import invariant, present
 
 _T = TypeVar("_T")
@@ -41,7 +43,7 @@ def agent(element: Element | None) -> values.Agent | None:
     if element is None:
         return None
     return values.Agent(
-        element.words("FinInstnId/BICFI"),
+        element.words("FinInstnId/BICFI", "FinInstnId/BIC"),
         element.words("FinInstnId/LEI"),
         element.words(
             "FinInstnId/ClrSysMmbId/ClrSysId/Cd", "FinInstnId/ClrSysMmbId/ClrSysId/Prtry"
@@ -62,12 +64,20 @@ def party(element: Element | None) -> values.Party | None:
     ids = [element.find(f"Id/{kind}") for kind in ("OrgId", "PrvtId")]
     return values.Party(
         element.words("Nm"),
-        element.words("Id/OrgId/AnyBIC"),
+        element.words("Id/OrgId/AnyBIC", "Id/OrgId/BICOrBEI"),
         element.words("Id/OrgId/LEI"),
         tuple(_text(other, "Id") for found in ids if found for other in found.all("Othr")),
         element.words("PstlAdr/TwnNm"),
         element.words("PstlAdr/Ctry"),
+        _birth(element.find("Id/PrvtId/DtAndPlcOfBirth")),
     )
+
+
+def _birth(element: Element | None) -> values.Birth | None:
+    if element is None:
+        return None
+    day = _there(_day(element, "BirthDt"))
+    return values.Birth(day, _text(element, "CityOfBirth"), _text(element, "CtryOfBirth"))
 
 
 def _either(element: Element | None) -> values.Agent | values.Party:
@@ -96,7 +106,24 @@ def _remittance(element: Element | None) -> values.Remittance:
         tuple(text.text for text in element.all("Ustrd")),
         tuple(each for each in references if each is not None),
         tuple(each for each in documents if each is not None),
+        tuple(_structured(part) for part in parts),
     )
+
+
+def _structured(part: Element) -> str:
+    """Return a `Strd` element as canonical XML in its 2019 form."""
+    writer = Writer()
+    _write(part, writer)
+    text = writer.content().decode()
+    return converted_from_2009(text) if part.namespace.endswith(PAIN_001_2009) else text
+
+
+def _write(element: Element, writer: Writer) -> None:
+    writer.start(element.tag, None, [("Ccy", element.currency)] if element.currency else ())
+    writer.text(element.text)
+    for child in element.children:
+        _write(child, writer)
+    writer.end(element.tag)
 
 
 def _ids(element: Element) -> values.PaymentIds:
@@ -278,6 +305,7 @@ def _order(order: Element, _: Element) -> values.Order:
         _account(order.find("CdtrAcct")),
         _code(order, "Purp"),
         _remittance(order.find("RmtInf")),
+        agent(order.find("IntrmyAgt1")),
     )
 
 
@@ -292,7 +320,7 @@ def batch(batch: Element, _: Element | None = None) -> values.Batch:
     """Payments from one account, with the orders that are there."""
     return values.Batch(
         _text(batch, "PmtInfId"),
-        _text(batch, "ReqdExctnDt/Dt", "ReqdExctnDt/DtTm"),
+        _text(batch, "ReqdExctnDt/Dt", "ReqdExctnDt/DtTm", "ReqdExctnDt"),
         _there(party(batch.find("Dbtr"))),
         _there(_account(batch.find("DbtrAcct"))),
         _there(agent(batch.find("DbtrAgt"))),
@@ -318,8 +346,8 @@ def _status_report(message: Element, _: Element) -> values.StatusReport:
     )
 
 
-def _case(element: Element | None) -> values.Case | None:
-    case = None if element is None else element.find("Case")
+def _case(element: Element | None, tag: str = "Case") -> values.Case | None:
+    case = None if element is None else element.find(tag)
     return None if case is None else values.Case(_text(case, "Id"), _either(case.find("Cretr")))
 
 
@@ -361,6 +389,30 @@ def _recall(message: Element, _: Element) -> values.Recall:
     )
 
 
+def _resolved_payment(payment: Element, message: Element) -> values.ResolvedPayment:
+    return values.ResolvedPayment(
+        _original(payment, message),
+        payment.words("TxCxlSts"),
+        _reasons(payment, "CxlStsRsnInf"),
+        _case(payment, "RslvdCase"),
+    )
+
+
+def _resolution(message: Element, _: Element) -> values.RecallResolution:
+    status, case = message.words("Sts/Conf"), _case(message, "RslvdCase")
+    return values.RecallResolution(
+        _text(message, "Assgnmt/Id"),
+        _text(message, "Assgnmt/CreDtTm"),
+        _either(message.find("Assgnmt/Assgnr")),
+        _either(message.find("Assgnmt/Assgne")),
+        tuple(
+            replace(payment, status=payment.status or status, case=payment.case or case)
+            for part in message.all("CxlDtls")
+            for payment in _built(part, "TxInfAndSts", values.ResolvedPayment)
+        ),
+    )
+
+
 def _status_request(message: Element, _: Element) -> values.StatusRequest:
     return values.StatusRequest(
         _text(message, "GrpHdr/MsgId"),
@@ -393,6 +445,7 @@ PARTS: Final[dict[str, Callable[[Element, Element], object]]] = {
     "ReturnedPayment": _returned_payment,
     "PaymentStatus": _payment_status,
     "RecalledPayment": _recalled_payment,
+    "ResolvedPayment": _resolved_payment,
     "AskedPayment": _asked_payment,
     "AskedReport": _asked_report,
     "Order": _order,
@@ -408,6 +461,7 @@ MESSAGES: Final[dict[str, Callable[[Element, Element], values.Content]]] = {
     "Return": lambda message, _: _built(message, "TxInf", values.Return)[0],
     "StatusReport": _status_report,
     "Recall": _recall,
+    "Resolution": _resolution,
     "StatusRequest": _status_request,
     "ReportRequest": _report_request,
     "Initiation": initiation,

@@ -161,16 +161,84 @@ Floor = Amt:amount_told CdtDbtInd:/CRED/DEBT/BOTH
 BalanceType = CdOrPrtry:code4 SubTp?:code4
 """
 
-_GROUPS: Final = groups_of(_PEOPLE, _PAYING, _REMITTANCE, _HEADERS, _TRANSFERS, _ABOUT_TRANSFERS)
+_RESOLUTION: Final = """
+Camt029 = RsltnOfInvstgtn:Resolution
+Resolution = Assgnmt:Assignment RslvdCase?:Case Sts:InvestigationStatus CxlDtls*:Cancellation ModDtls?:Modification ClmNonRctDtls?:NonReceipt StmtDtls?:StatementCorrection CrrctnTx?:Correction RsltnRltdInf?:ResolutionData SplmtryData*:Extension
+InvestigationStatus | Conf:4 RjctdMod+:code4 DplctOf:Case AssgnmtCxlConf:yes
+Cancellation = OrgnlGrpInfAndSts?:ResolvedGroup OrgnlPmtInfAndSts*:ResolvedBatch TxInfAndSts*:ResolvedPayment
+ResolvedGroup = OrgnlGrpCxlId?:35 RslvdCase?:Case OrgnlMsgId:35 OrgnlMsgNmId:35 OrgnlCreDtTm?:moment OrgnlNbOfTxs?:count OrgnlCtrlSum?:decimal GrpCxlSts?:/PACR/RJCR/ACCR/PDCR CxlStsRsnInf*:Reason NbOfTxsPerCxlSts*:GroupCount
+GroupCount = DtldNbOfTxs:count DtldSts:/ACTC/RJCT/PDNG/ACCP/ACSP/ACSC/ACCR/ACWC DtldCtrlSum?:decimal
+ResolvedBatch = OrgnlPmtInfCxlId?:35 RslvdCase?:Case OrgnlPmtInfId:35 OrgnlGrpInf?:Original OrgnlNbOfTxs?:count OrgnlCtrlSum?:decimal PmtInfCxlSts?:/PACR/RJCR/ACCR/PDCR CxlStsRsnInf*:Reason NbOfTxsPerCxlSts*:BatchCount TxInfAndSts*:ResolvedOrder
+BatchCount = DtldNbOfTxs:count DtldSts:/RJCR/ACCR/PDCR DtldCtrlSum?:decimal
+ResolvedOrder = CxlStsId?:35 RslvdCase?:Case OrgnlInstrId?:35 OrgnlEndToEndId?:35 UETR?:uetr TxCxlSts?:/RJCR/ACCR/PDCR CxlStsRsnInf*:Reason OrgnlInstdAmt?:amount_told OrgnlReqdExctnDt?:DayOrMoment OrgnlReqdColltnDt?:date OrgnlTxRef?:OriginalPayment
+ResolvedPayment = CxlStsId?:35 RslvdCase?:Case OrgnlGrpInf?:Original OrgnlInstrId?:35 OrgnlEndToEndId?:35 OrgnlTxId?:35 OrgnlClrSysRef?:35 OrgnlUETR?:uetr TxCxlSts?:/RJCR/ACCR/PDCR CxlStsRsnInf*:Reason RsltnRltdInf?:ResolutionData OrgnlIntrBkSttlmAmt?:amount_told OrgnlIntrBkSttlmDt?:date Assgnr?:PartyOrAgent Assgne?:PartyOrAgent OrgnlTxRef?:OriginalPayment
+ResolutionData = EndToEndId?:35 TxId?:35 UETR?:uetr IntrBkSttlmAmt?:amount_told IntrBkSttlmDt?:date ClrChanl?:/RTGS/RTNS/MPNS/BOOK Compstn?:Compensation Chrgs*:Charge
+Compensation = Amt:amount DbtrAgt:Agent CdtrAgt:Agent Rsn:code4
+Modification = ModStsId?:35 RslvdCase?:Case OrgnlGrpInf:Original OrgnlPmtInfId?:35 OrgnlInstrId?:35 OrgnlEndToEndId?:35 OrgnlTxId?:35 OrgnlClrSysRef?:35 OrgnlUETR?:uetr ModStsRsnInf*:Reason RsltnRltdInf?:ResolutionData OrgnlIntrBkSttlmAmt?:amount_told OrgnlIntrBkSttlmDt?:date Assgnr?:PartyOrAgent Assgne?:PartyOrAgent OrgnlTxRef?:OriginalPayment
+NonReceipt | Accptd:NonReceiptAccepted Rjctd:code4
+NonReceiptAccepted = DtPrcd:date OrgnlNxtAgt?:Agent
+StatementCorrection = OrgnlGrpInf?:Original OrgnlStmtId?:35 UETR?:uetr AcctSvcrRef?:35 CrrctdAmt?:amount_told Chrgs*:Charges Purp?:code4
+Charges = TtlChrgsAndTaxAmt?:amount_told Rcrd*:ChargeRecord
+ChargeRecord = Amt:amount_told CdtDbtInd?:/CRDT/DBIT ChrgInclInd?:yes Tp?:ChargeType Rate?:rate Br?:/DEBT/CRED/SHAR/SLEV Agt?:Agent Tax?:ChargeTax
+ChargeType | Cd:4 Prtry:ChargeKind
+ChargeKind = Id:35 Issr?:35
+ChargeTax = Id?:35 Rate?:rate Amt?:amount_told
+Correction | Initn:CorrectiveOrder IntrBk:CorrectivePayment
+CorrectiveHeader = MsgId:35 MsgNmId:35 CreDtTm?:moment
+CorrectiveOrder = GrpHdr?:CorrectiveHeader PmtInfId?:35 InstrId?:35 EndToEndId?:35 UETR?:uetr InstdAmt:amount_told ReqdExctnDt?:DayOrMoment ReqdColltnDt?:date
+CorrectivePayment = GrpHdr?:CorrectiveHeader InstrId?:35 EndToEndId?:35 TxId?:35 UETR?:uetr IntrBkSttlmAmt:amount_told IntrBkSttlmDt:date
+"""
+
+_PACS_004_10: Final = """
+ReturnChain = UltmtDbtr?:PartyOrAgent Dbtr:PartyOrAgent DbtrAcct?:Account InitgPty?:PartyOrAgent DbtrAgt?:Agent DbtrAgtAcct?:Account &PrvsInstgAgt &IntrmyAgt CdtrAgt?:Agent CdtrAgtAcct?:Account Cdtr:PartyOrAgent CdtrAcct?:Account UltmtCdtr?:PartyOrAgent
+OriginalPayment = IntrBkSttlmAmt?:amount_told Amt?:SomeAmount IntrBkSttlmDt?:date ReqdColltnDt?:date ReqdExctnDt?:DayOrMoment CdtrSchmeId?:Party SttlmInf?:Settlement PmtTpInf?:OriginalType PmtMtd?:/CHK/TRF/DD/TRA MndtRltdInf?:AnyMandate RmtInf?:Remittance UltmtDbtr?:PartyOrAgent Dbtr?:PartyOrAgent DbtrAcct?:Account DbtrAgt?:Agent DbtrAgtAcct?:Account CdtrAgt?:Agent CdtrAgtAcct?:Account Cdtr?:PartyOrAgent CdtrAcct?:Account UltmtCdtr?:PartyOrAgent Purp?:code4 UndrlygCstmrCdtTrf?:Underlying
+ForCreditorAgent = Cd?:4 InstrInf?:140
+AnyMandate | DrctDbtMndt?:Mandate CdtTrfMndt?:TransferMandate
+TransferMandate = MndtId?:35 Tp?:MandateType DtOfSgntr?:date DtOfVrfctn?:moment ElctrncSgntr?:binary FrstPmtDt?:date FnlPmtDt?:date Frqcy?:Frequency Rsn?:MandateReason
+MandateType = SvcLvl?:code4 LclInstrm?:code35 CtgyPurp?:code4 Clssfctn?:MandateClass
+MandateClass | Cd:/FIXE/USGB/VARI Prtry:35
+"""
+"""The groups in which pacs.004.001.10, which Fedwire uses, differs from version 09."""
+
+_PAIN_001_03: Final = """
+Institution = BIC?:bic_2009 ClrSysMmbId?:ClearingMember Nm?:140 PstlAdr?:Address Othr?:Number
+Branch = Id?:35 Nm?:140 PstlAdr?:Address
+Organisation = BICOrBEI?:bic_2009 Othr*:Number
+Address = AdrTp?:/ADDR/PBOX/HOME/BIZZ/MLTO/DLVY Dept?:70 SubDept?:70 StrtNm?:70 BldgNb?:16 PstCd?:16 TwnNm?:35 CtrySubDvsn?:35 Ctry?:country AdrLine*7:70
+Contact = NmPrfx?:/DOCT/MIST/MISS/MADM Nm?:140 PhneNb?:phone MobNb?:phone FaxNb?:phone EmailAdr?:2048 Othr?:35
+Account = Id:AccountId Tp?:AccountType Ccy?:currency Nm?:70
+AccountType | Cd:/CASH/CHAR/COMM/TAXE/CISH/TRAS/SACC/CACC/SVGS/ONDP/MGLD/NREX/MOMA/LOAN/SLRY/ODFT Prtry:35
+Structured = RfrdDocInf*:Invoice RfrdDocAmt?:InvoiceAmounts CdtrRefInf?:Reference Invcr?:Party Invcee?:Party AddtlRmtInf*3:140
+Invoice = Tp?:InvoiceType Nb?:35 RltdDt?:date
+InvoiceCode | Cd:/MSIN/CNFA/DNFA/CINV/CREN/DEBN/HIRI/SBIN/CMCN/SOAC/DISP/BOLD/VCHR/AROI/TSUT Prtry:35
+InvoiceAmounts = DuePyblAmt?:amount_told DscntApldAmt?:amount_told CdtNoteAmt?:amount_told TaxAmt?:amount_told AdjstmntAmtAndRsn*:Adjustment RmtdAmt?:amount_told
+TaxDue = Cdtr?:TaxOffice Dbtr?:TaxPayer AdmstnZn?:35 RefNb?:140 Mtd?:35 TtlTaxblBaseAmt?:amount_told TtlTaxAmt?:amount_told Dt?:date SeqNb?:whole Rcrd*:TaxRecord
+RemittancePlace = RmtId?:35 RmtLctnMtd?:/FAXI/EDIC/URID/EMAL/POST/SMSM RmtLctnElctrncAdr?:2048 RmtLctnPstlAdr?:NamedAddress
+Initiation = GrpHdr:InitiationHeader PmtInf+:Batch
+InitiationHeader = MsgId:35 CreDtTm:moment Authstn*2:Authorisation NbOfTxs:count CtrlSum?:decimal InitgPty:Party FwdgAgt?:Agent
+Batch = PmtInfId:35 PmtMtd:/CHK/TRF/TRA BtchBookg?:yes NbOfTxs?:count CtrlSum?:decimal PmtTpInf?:OrderType ReqdExctnDt:date PoolgAdjstmntDt?:date Dbtr:Party DbtrAcct:Account DbtrAgt:Agent DbtrAgtAcct?:Account UltmtDbtr?:Party ChrgBr?:/DEBT/CRED/SHAR/SLEV ChrgsAcct?:Account ChrgsAcctAgt?:Agent CdtTrfTxInf+:Order
+OrderType = InstrPrty?:/HIGH/NORM SvcLvl?:code4 LclInstrm?:code35 CtgyPurp?:code4
+OrderId = InstrId?:id EndToEndId:id
+Order = PmtId:OrderId PmtTpInf?:OrderType Amt:SomeAmount XchgRateInf?:ExchangeRate ChrgBr?:/DEBT/CRED/SHAR/SLEV ChqInstr?:Cheque UltmtDbtr?:Party &IntrmyAgt CdtrAgt?:Agent CdtrAgtAcct?:Account Cdtr?:Party CdtrAcct?:Account UltmtCdtr?:Party InstrForCdtrAgt*:ForCreditorAgent InstrForDbtrAgt?:140 Purp?:code4 RgltryRptg*10:Reporting Tax?:TaxDue RltdRmtInf*10:RemittancePlace RmtInf?:Remittance
+ExchangeRate = XchgRate?:rate RateTp?:/SPOT/SALE/AGRD CtrctId?:35
+Cheque = ChqTp?:/CCHQ/CCCH/BCHQ/DRFT/ELDR ChqNb?:35 ChqFr?:NamedAddress DlvryMtd?:ChequeDelivery DlvrTo?:NamedAddress InstrPrty?:/HIGH/NORM ChqMtrtyDt?:date FrmsCd?:35 MemoFld*2:35 RgnlClrZone?:35 PrtLctn?:35
+"""
+"""The groups in which pain.001.001.03, which most SEPA software writes, differs from version 09."""
+
+_2019: Final = _PEOPLE, _PAYING, _REMITTANCE, _TRANSFERS, _ABOUT_TRANSFERS
+_GROUPS: Final = groups_of(*_2019, _HEADERS, _RESOLUTION)
 
 DOCUMENTS: Final[dict[str, Group]] = {
     "pacs.002.001.10": _GROUPS["Pacs002"],
     "pacs.004.001.09": _GROUPS["Pacs004"],
+    "pacs.004.001.10": groups_of(*_2019, _PACS_004_10)["Pacs004"],
     "pacs.008.001.08": _GROUPS["Pacs008"],
     "pacs.009.001.08": _GROUPS["Pacs009"],
     "pacs.028.001.03": _GROUPS["Pacs028"],
+    "camt.029.001.09": _GROUPS["Camt029"],
     "camt.056.001.08": _GROUPS["Camt056"],
     "camt.060.001.05": _GROUPS["Camt060"],
+    "pain.001.001.03": groups_of(*_2019, _PAIN_001_03)["Pain001"],
     "pain.001.001.09": _GROUPS["Pain001"],
 }
 """What stands in a Document, by the message's name."""

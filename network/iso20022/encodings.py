@@ -34,6 +34,14 @@ _FOREIGN: Final = (
 _DECLARED: Final = re.compile(rb"""^\s*<\?xml[^>]*?\sencoding\s*=\s*["']([A-Za-z0-9._-]+)["']""")
 
 _SINGLE_BYTE: Final = re.compile(r"iso8859-\d+|cp125\d")
+_WINDOWS: Final = {
+    "iso8859-2": "windows-1250",
+    "iso8859-5": "windows-1251",
+    "iso8859-7": "windows-1253",
+    "iso8859-9": "windows-1254",
+    "iso8859-13": "windows-1257",
+}
+"""The Windows code page that is commonly mislabelled as each ISO 8859 part, if not 1252."""
 _KNOWN: Final = re.compile(r"utf-8|ascii|iso8859-\d+|cp125\d")
 
 
@@ -65,11 +73,11 @@ class Decoder:
                 f"Line {line} has the byte 0x{error.object[error.start]:02X}, which is not {self._declared}: "
                 "the file was saved in another encoding than it says. Save it as UTF-8."
             ) from None
-        if self.name == "iso8859-1" and (found := re.search("[\x80-\x84\x86-\x9f]", text)):
+        if self.name.startswith("iso8859-") and (found := re.search("[\x80-\x9f]", text)):
             line = self._line + text.count("\n", 0, found.start())
             raise Unreadable(
                 f"Line {line} has the byte 0x{ord(found[0]):02X}, which has no letter in {self._declared}: "
-                "the file was probably saved as windows-1252. Save it as UTF-8."
+                f"the file was probably saved as {_WINDOWS.get(self.name, 'windows-1252')}. Save it as UTF-8."
             )
         self._line += text.count("\n")
         return text

@@ -4,6 +4,7 @@
 """
 
 import re
+from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date
@@ -16,6 +17,12 @@ FREE_TEXT_LENGTH: Final = 70
 """Fields that take as much or more hold people's words. Shorter ones are ids and codes."""
 
 CARD_RULE: Final = "holds a card number, which has no place in a message"
+
+BIC_2009: Final = "[A-Z]{6}[A-Z2-9][A-NP-Z0-9](?:[A-Z0-9]{3})?"
+"""The narrower BIC pattern of the 2009 message versions."""
+
+BINARY_BYTES_MAX: Final = 10_240
+"""The limit of the schema type Max10KBinary."""
 
 Rule = Callable[[str], str | None]
 
@@ -140,6 +147,16 @@ def _yes_misfit(text: str) -> str | None:
     )
 
 
+def _binary_misfit(text: str) -> str | None:
+    try:
+        size = len(b64decode("".join(text.split()), validate=True))
+    except ValueError:
+        size = 0
+    return (
+        None if 0 < size <= BINARY_BYTES_MAX else f"is not 1 to {BINARY_BYTES_MAX} bytes in base64"
+    )
+
+
 def _id_fault(text: str) -> str | None:
     """For ids that other systems repeat in their own fields (CBPR+): SWIFT's character set X, and slashes only within."""
     if text.startswith("/") or text.endswith("/") or "//" in text:
@@ -170,6 +187,8 @@ FORMATS: Final = {
         _pattern("[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}(?:[A-Z0-9]{3})?", "a BIC such as BANKDEFF or BANKDEFF500"),
         codes.bic_fault,
     ),
+    "bic_2009": Format(_pattern(BIC_2009, "a BIC such as BANKDEFF or BANKDEFF500"), codes.bic_fault),
+    "binary": Format(_binary_misfit),
     "lei": Format(_pattern("[A-Z0-9]{18}[0-9]{2}", "an LEI: 18 capitals and digits, then 2 digits"), codes.lei_fault),
     "iban": Format(
         _pattern("[A-Z]{2}[0-9]{2}[a-zA-Z0-9]{1,30}", "an IBAN, which is written without spaces"), codes.iban_fault

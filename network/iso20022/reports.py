@@ -195,7 +195,7 @@ def _entry(money: Money, entry: Entry) -> str:
         leaf("NtryRef", entry.reference),
         amount,
         "<Sts><Cd>BOOK</Cd></Sts>",
-        branch("BookgDt", moment("DtTm", entry.booked)),
+        branch("BookgDt", day("Dt", entry.booked.date())),
         branch("ValDt", day("Dt", entry.booked.date())),
         reference,
         branch(
@@ -207,7 +207,8 @@ def _entry(money: Money, entry: Entry) -> str:
             ),
         ),
         branch(
-            "NtryDtls", branch("TxDtls", _references(details, reference), amount, _told(details))
+            "NtryDtls",
+            branch("TxDtls", _references(details, reference), amount, _told(details, entry.booked)),
         ),
     )
 
@@ -226,7 +227,7 @@ def _references(details: Details, own: str) -> str:
     )
 
 
-def _told(details: Details) -> str:
+def _told(details: Details, booked: datetime) -> str:
     """Who paid whom, and what for."""
     returned = details.returned
     return "".join(
@@ -245,6 +246,7 @@ def _told(details: Details) -> str:
             ),
             code("Purp", details.purpose),
             _remittance(details.remittance),
+            branch("RltdDts", moment("TxDtTm", booked)),
             ""
             if returned is None
             else branch(
@@ -259,9 +261,9 @@ def _told(details: Details) -> str:
 def _remittance(found: Remittance | None) -> str:
     if found is None:
         return ""
-    return branch(
-        "RmtInf",
-        *(leaf("Ustrd", text, 140) for text in found.texts),
+    # Messages that an earlier release stored have only document numbers and references.
+    structured = found.structured or (
         *(branch("Strd", branch("RfrdDocInf", leaf("Nb", each))) for each in found.documents),
         *(branch("Strd", branch("CdtrRefInf", leaf("Ref", each))) for each in found.references),
     )
+    return branch("RmtInf", *(leaf("Ustrd", text, 140) for text in found.texts), *structured)

@@ -5,7 +5,7 @@ Codes and check digits of single texts are judged by `formats`.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from tallystick.network.iso20022 import amounts
@@ -17,8 +17,12 @@ from tallystick.network.iso20022.values import (
     Header,
     Return,
 )
+from tallystick.network.iso20022.versions import PAIN_001_2009
 
 ADDRESS_LINES_MAX: Final = 2
+
+_PACS_009_VARIANTS: Final = ("", "CORE", "COV")
+"""Suffixes that T2 appends to the name of a pacs.009 in the header's `MsgDefIdr`."""
 
 Broken = tuple[str, str | None, str]
 """The path from the element on, the value, and the rule."""
@@ -28,8 +32,17 @@ Rule = Callable[[Element, Element], Iterator[Broken]]
 
 
 def _address(address: Element, _: Element) -> Iterator[Broken]:
-    """Addresses are structured, or hybrid: town and country in fields of their own, and at most two free lines that do not repeat them."""
-    town, country = address.words("TwnNm"), address.words("Ctry")
+    """Software that writes pain.001.001.03 predates the address rules, so they do not apply."""
+    if not address.namespace.endswith(PAIN_001_2009):
+        lines = [line.text for line in address.all("AdrLine")]
+        yield from address_faults(address.words("TwnNm"), address.words("Ctry"), lines)
+
+
+def address_faults(town: str | None, country: str | None, lines: Sequence[str]) -> Iterator[Broken]:
+    """Check that an address is structured or hybrid.
+
+    Town and country have their own fields, and at most two free lines do not repeat them.
+    """
     for tag, text in (("TwnNm", town), ("Ctry", country)):
         if text is None:
             yield (
@@ -37,7 +50,6 @@ def _address(address: Element, _: Element) -> Iterator[Broken]:
                 None,
                 "is missing: since November 2026 addresses need town and country in fields of their own",
             )
-    lines = list(address.all("AdrLine"))
     if len(lines) > ADDRESS_LINES_MAX:
         yield (
             "AdrLine",
@@ -50,10 +62,10 @@ def _address(address: Element, _: Element) -> Iterator[Broken]:
         rf"[\d\W]*{re.escape(town)}[\d\W]*(?:\b{country}\W*)?|\W*{country}\W*", re.IGNORECASE
     )
     for line in lines:
-        if any(part.strip() and again.fullmatch(part) for part in re.split("[,;]", line.text)):
+        if any(part.strip() and again.fullmatch(part) for part in re.split("[,;]", line)):
             yield (
                 "AdrLine",
-                line.text,
+                line,
                 "repeats the town or the country, which stand in fields of their own",
             )
 
@@ -187,6 +199,9 @@ RULES: Final[dict[str, Rule]] = {
     "RecalledPayment": _named,
     "Recalled": _about_payments("TxInf"),
     "Recall": _recall,
+    "ResolvedPayment": _named,
+    "Cancellation": _about_payments("TxInfAndSts"),
+    "Resolution": _about_payments("CxlDtls"),
 }
 """By the group's name in `elements`."""
 
@@ -210,8 +225,19 @@ SUMS: Final = {
 
 def disagreements(header: Header, definition: str, content: Content | None) -> Iterator[Broken]:
     """Where header and document contradict each other. Paths begin at the header."""
-    if header.definition != definition:
+    variant = header.definition.removeprefix(definition)
+    allowed = _PACS_009_VARIANTS if definition == "pacs.009.001.08" else ("",)
+    if not header.definition.startswith(definition) or variant not in allowed:
         yield "MsgDefIdr", header.definition, f"contradicts the document, which is a {definition}"
+    elif (
+        variant and isinstance(content, BankTransfer) and (variant == "COV") != bool(content.covers)
+    ):
+        has = "has" if content.covers else "has no"
+        yield (
+            "MsgDefIdr",
+            header.definition,
+            f"contradicts the document, which {has} UndrlygCstmrCdtTrf",
+        )
     if definition == "pacs.009.001.08" and ".adv" in (header.service or ""):
         yield (
             "BizSvc",

@@ -4,16 +4,19 @@ Needs lxml, the extra "iso". Its parser never sees a stranger's file: elements c
 """
 
 import re
+from array import array
 from collections.abc import Iterable
 from typing import Any, Final
 
 from lxml import etree
 
+from tallystick.network.iso20022.bounds import FAULTS_MAX
 from tallystick.network.iso20022.faults import Fault, Unreadable
 
 _SAID: Final = re.compile(
     r"Element '(?:\{[^}]*\})?([^']+)'(?:, attribute '([^']+)')?: (.*)", re.DOTALL
 )
+_XSI_TYPE: Final = "http://www.w3.org/2001/XMLSchema-instance type"
 _NAMESPACE: Final = re.compile(r"\{[^}]*\}")
 
 
@@ -53,13 +56,15 @@ class Judge:
         self._schema = schema
         self._builder = etree.TreeBuilder()
         self._tags: list[str] = []
+        self._lines = array("L")
+        """The line of each element, in document order. libxml2 stores only 16 bits of a line."""
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
         tag = _braced(name)
-        element = self._builder.start(
-            tag, {_braced(key): value for key, value in attributes.items()}
-        )
-        element.sourceline = line
+        # xsi:type names a type by a namespace prefix, and the parser does not pass prefixes on.
+        kept = {_braced(key): value for key, value in attributes.items() if key != _XSI_TYPE}
+        self._builder.start(tag, kept)
+        self._lines.append(line)
         self._tags.append(tag)
 
     def text(self, piece: str) -> None:
@@ -73,7 +78,23 @@ class Judge:
         root = self._builder.close()
         if self._schema.validate(root):
             return []
-        return [_fault(entry.message, entry.line) for entry in self._schema.error_log]
+        errors = [(entry.message, entry.path) for entry in self._schema.error_log]
+        paths = {path for _, path in errors[:FAULTS_MAX] if path}
+        elements = {found[0]: path for path in paths if (found := _elements_at(root, path))}
+        lines = {
+            elements[element]: line
+            for element, line in zip(root.iter(), self._lines, strict=True)
+            if element in elements
+        }
+        return [_fault(message, lines.get(path, self._lines[0])) for message, path in errors]
+
+
+def _elements_at(root: Any, path: str) -> list[Any]:
+    """Return the elements at the XPath of a validation error; none if it cannot be resolved."""
+    try:
+        return list(root.xpath(path, namespaces=root.nsmap))
+    except etree.XPathError:
+        return []
 
 
 def _braced(name: str) -> str:

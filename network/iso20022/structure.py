@@ -46,10 +46,10 @@ _TIMES: Final = {"": (1, 1), "?": (0, 1), "*": (0, UNBOUNDED), "+": (1, UNBOUNDE
 
 
 def groups_of(*texts: str) -> dict[str, Group]:
-    """Compile groups that may name each other."""
+    """Compile groups that may name each other. A later definition replaces an earlier one."""
     lines = [line.split(None, 2) for text in texts for line in text.strip().splitlines() if line]
     groups = {name: Group(name, sign == "|") for name, sign, _ in lines}
-    for name, _, parts in lines:
+    for name, parts in {name: parts for name, _, parts in lines}.items():
         _fill(groups[name], _spelled_out(parts), groups)
     return groups
 

@@ -3,7 +3,7 @@
 Texts are as the sender wrote them; moments too, with their offset from UTC. What may be missing in a message is None or empty here.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date
 
 from tallystick.network.iso20022.tree import Amount
@@ -22,6 +22,15 @@ class Agent:
 
 
 @dataclass(frozen=True, slots=True)
+class Birth:
+    """A person's date and place of birth."""
+
+    day: date
+    town: str
+    country: str
+
+
+@dataclass(frozen=True, slots=True)
 class Party:
     """A customer."""
 
@@ -31,6 +40,7 @@ class Party:
     other_ids: tuple[str, ...]
     town: str | None
     country: str | None
+    birth: Birth | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +63,8 @@ class Remittance:
     """Creditors' references (ISO 11649 and others)."""
     documents: tuple[str, ...]
     """Numbers of invoices."""
+    structured: tuple[str, ...] = field(default=(), compare=False)
+    """Each complete `Strd` element as XML in its 2019 form, with document types and amounts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +258,28 @@ class Recall:
 
 
 @dataclass(frozen=True, slots=True)
+class ResolvedPayment:
+    """The response to the recall of one payment."""
+
+    original: Original
+    status: str | None
+    """RJCR if the recall is declined. The payment's own status, or else that of the message."""
+    reasons: tuple[Reason, ...]
+    case: Case | None
+
+
+@dataclass(frozen=True, slots=True)
+class RecallResolution:
+    """camt.029: the payee's bank responds to a recall."""
+
+    message_id: str
+    created: str
+    assigner: Agent | Party
+    assignee: Agent | Party
+    payments: tuple[ResolvedPayment, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class AskedPayment:
     """A payment that somebody asks about."""
 
@@ -300,6 +334,8 @@ class Order:
     creditor_account: Account | None
     purpose: str | None
     remittance: Remittance
+    intermediary: Agent | None = None
+    """The first bank through which the customer wants the payment to be routed (`IntrmyAgt1`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,6 +367,7 @@ Content = (
     | Return
     | StatusReport
     | Recall
+    | RecallResolution
     | StatusRequest
     | ReportRequest
     | Initiation

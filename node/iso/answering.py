@@ -7,18 +7,19 @@ anywhere leaves an answer that is either not made yet, or will be moved by the n
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from tallystick.network.iso20022 import answers
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.ids import answer_number
 from tallystick.node.iso.passing.folder import Folder
 from tallystick.node.iso.records import ANSWER, people_of
-from tallystick.node.iso.taking import Bad
+from tallystick.node.iso.taking import INVALID_FILE, NOT_TAKEN, Bad
 from tallystick.node.iso.verdicts import OPEN, Verdict
 from tallystick.node.iso.watching import Watch
 from tallystick.node.people.vault import Vault
@@ -47,8 +48,13 @@ class Answers:
         folder: Folder | None,
         watch: Watch,
         now_ms: Callable[[], int],
+        pain_002: bool = False,
     ) -> None:
-        """`folder`: where they appear; None: they are only asked for."""
+        """`folder`: where they appear; None: they are only asked for.
+
+        `pain_002`: answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
+        """
+        self._pain_002 = pain_002
         self._database = database
         self._vault = vault
         self._by = by
@@ -56,7 +62,6 @@ class Answers:
         self._watch = watch
         self._now_ms = now_ms
         self._news = asyncio.Condition()
-        self._refusing = asyncio.Lock()
         self._is_behind = False
         """An error came between keeping answers and showing them."""
 
@@ -88,11 +93,11 @@ class Answers:
             self._is_behind = True
             raise
 
-    async def say(self, verdicts: Sequence[Said], unsigned: bool = False) -> bool:
-        """Answer payments for good. `unsigned`: only if nobody has signed them. Whether there was something to answer."""
+    async def say(self, verdicts: Sequence[Said]) -> bool:
+        """Answer payments for good. Whether there was something to answer."""
         if not verdicts:
             return False
-        return await self.end(await asyncio.to_thread(self._written, verdicts), unsigned)
+        return await self.end(await asyncio.to_thread(self._written, verdicts))
 
     async def say_open(self, messages: Sequence[tuple[store.Row, Message, str]]) -> None:
         """Answer payments of which nothing final is known, each with the reason, unless they have an answer already."""
@@ -119,23 +124,21 @@ class Answers:
             await self.repeat(sorted({number for _, number in answers}), set(ids))
             await self._database.write(store.published, ids)
 
-    async def end(self, replies: Sequence[Reply], unsigned: bool = False) -> bool:
+    async def end(self, replies: Sequence[Reply]) -> bool:
         """Keep final answers, and put them where others look. Whether any was new: a message that has ended gets no second one."""
         if not replies:
             return False
-        # Two recalls of one payment would stage the same file at once.
-        async with self._refusing if unsigned else nullcontext():
-            with self._noting_errors():
-                kept = await self._end(replies, unsigned)
+        with self._noting_errors():
+            kept = await self._end(replies)
         await self._tell()
         return kept
 
-    async def _end(self, replies: Sequence[Reply], unsigned: bool) -> bool:
+    async def _end(self, replies: Sequence[Reply]) -> bool:
         if self._folder is not None:
             files = {file_name(each.number): each.content for each in replies}
             await asyncio.to_thread(self._folder.stage, files)
         new = await asyncio.to_thread(self._sealed, replies)
-        kept = await self._database.keep(store.end, new, unsigned)
+        kept = await self._database.keep(store.end, new)
         self._count(kept)
         await self._publish([each.id for each in kept])
         if self._folder is not None and len(kept) < len(new):
@@ -184,35 +187,42 @@ class Answers:
         number = answer_number(f"{name}\n{bad.sentence}".encode(errors="replace"), "file")
         header = None if bad.message is None else bad.message.header
         reference = bad.reference or name
-        content = answers.not_readable(
-            self._by, reference, bad.reason, bad.sentence, bad.place, self._now(), number, header
-        )
+        by, now = self._by, self._now()
+        if bad.message is not None and self._gets_pain_002(bad.message):
+            reason = INVALID_FILE if bad.reason == NOT_TAKEN else bad.reason
+            content = answers.orders_rejected(by, bad.message, reason, bad.sentence, now, number)
+        else:
+            content = answers.not_readable(
+                by, reference, bad.reason, bad.sentence, bad.place, now, number, header
+            )
         if self._folder is not None and in_folder:
             await asyncio.to_thread(self._folder.put, {file_name(number): content})
         return content
 
     def _written(self, verdicts: Sequence[Said]) -> list[Reply]:
-        now, by = self._now(), self._by
+        now = self._now()
         replies = []
         for row, message, verdict in verdicts:
             # Each verdict has a file of its own, so one that comes too late never replaces the staged file of the one that counts.
             number = answer_number(row.key, f"{verdict.status}{verdict.reason or ''}")
-            settled_ms = verdict.settled_ms
-            settled = None if settled_ms is None else datetime.fromtimestamp(settled_ms / 1000, UTC)
-            content = answers.payment_status(
-                by,
-                message,
-                message.order or None,
-                verdict.status,
-                verdict.reason,
-                verdict.text,
-                now,
-                number,
-                settled=settled,
-                entry=verdict.entry,
-            )
+            content = self._status(message, verdict, now, number)
             replies.append(Reply(row, verdict.status, number, content))
         return replies
+
+    def _status(self, message: Message, verdict: Verdict, now: datetime, number: str) -> bytes:
+        """Return the pacs.002 or pain.002 that reports a verdict."""
+        by, entry, settled_ms = self._by, verdict.entry, verdict.settled_ms
+        status = answers.Status(verdict.status, verdict.reason, verdict.text)
+        if self._gets_pain_002(message):
+            return answers.order_status(by, message, message.order, status, now, number, entry)
+        settled = None if settled_ms is None else datetime.fromtimestamp(settled_ms / 1000, UTC)
+        return answers.payment_status(
+            by, message, message.order or None, *status, now, number, settled=settled, entry=entry
+        )
+
+    def _gets_pain_002(self, message: Message) -> bool:
+        name = message.name
+        return name == PAIN_001_2009 or (self._pain_002 and name == "pain.001.001.09")
 
     def _sealed(self, replies: Sequence[Reply]) -> list[store.Answer]:
         now_ms = self._now_ms()

@@ -2,7 +2,8 @@
 
 The ledger is asked about every payment that has no final answer in the store. A payment that is not
 on the ledger, or is held, is cancelled there (`refusals`). One that has settled is another bank's money: its hub is told, and the recall is answered
-for good when the money comes back. Whatever lies between waits for the payment's own end.
+for good when the money comes back or that bank declines (`recall_responses`).
+ Whatever lies between waits for the payment's own end.
 """
 
 import asyncio
@@ -24,6 +25,8 @@ from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import (
     Original,
     Recall,
+    RecalledPayment,
+    RecallResolution,
     ReportRequest,
     StatusRequest,
 )
@@ -36,6 +39,7 @@ from tallystick.node.iso.booked_payments import settled
 from tallystick.node.iso.ids import answer_number, payment_id, payment_ids
 from tallystick.node.iso.passing.handing import NotHanded, Told
 from tallystick.node.iso.paying import Ledger, Paying
+from tallystick.node.iso.recall_responses import DECLINED, notices_for, refusal_of, refusal_text
 from tallystick.node.iso.records import unsealed
 from tallystick.node.iso.reporting import Reporter
 from tallystick.node.iso.tables import State
@@ -128,10 +132,36 @@ class Asking:
                 (answered.final if replies[0].status in DECIDED else answered.interim).extend(
                     replies
                 )
+            case RecallResolution() as resolution:
+                await self._pass_on(row, message, resolution, answered)
             case ReportRequest():
                 answered.final += await self._reports(row, message)
             case _:  # a status is an answer itself
                 answered.silent.append(row.number)
+
+    async def _pass_on(
+        self, row: store.Row, message: Message, resolution: RecallResolution, answered: Answered
+    ) -> None:
+        """Send a camt.029 to the payer's bank. It is answered only if it cannot be delivered."""
+        reporter, error = self.reporter, None
+        sent = await reporter.books.ask(notices_for, reporter.bank, row.key, message, resolution)
+        if self.telling is None:
+            error = "This gateway passes no messages to other banks (hand_over is false)."
+        elif isinstance(sent, str):
+            error = sent
+        elif failed := list(filter(None, await self.telling.tell(*sent))):
+            if not all(each.is_final for each in failed):
+                answered.later.append(row.number)
+                return
+            error = f"The payer's bank does not accept the camt.029: {failed[0].sentence}"
+        if error is None:
+            answered.silent.append(row.number)
+            return
+        number, about = answer_number(row.key, "undelivered"), message.reference or ""
+        content = not_readable(
+            self.by, about, "NARR", error, None, _came(row), number, message.header
+        )
+        answered.final.append(Reply(row, REJECTED, number, content))
 
     async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
         """Return the reports that are asked for, or an admi.002 if there is none."""
@@ -165,7 +195,7 @@ class Asking:
 
     async def _resolutions(self, row: store.Row, message: Message, recall: Recall) -> list[Reply]:
         """Return how the recall of each payment stands. None of the replies is final before all are."""
-        found = [await self._resolution(row, message, each.original) for each in recall.payments]
+        found = [await self._resolution(row, message, each) for each in recall.payments]
         decided = all(each.status in DECIDED for each in found)
         replies = []
         for place, each in enumerate(found, 1):
@@ -174,7 +204,10 @@ class Asking:
             replies.append(Reply(row, each.status if decided else "PDCR", number, content))
         return replies
 
-    async def _resolution(self, row: store.Row, message: Message, original: Original) -> Resolution:
+    async def _resolution(
+        self, row: store.Row, message: Message, recalled: RecalledPayment
+    ) -> Resolution:
+        original = recalled.original
         found = await self._payment(original)
         if found is None:
             return Resolution("RJCR", "NOOR", "No payment with this UETR has come.")
@@ -186,7 +219,7 @@ class Asking:
             return Resolution("RJCR", "NARR", "Another payment was made under this UETR.")
         if said.status == REJECTED:
             return Resolution("CNCL", None, "The payment was not made: no money has moved.")
-        return await self._asked_back(row, message, key, uetr)
+        return await self._asked_back(row, message, key, recalled)
 
     async def _cancelled(self, found: Found, uetr: str) -> tuple[bytes, Verdict]:
         """Cancel a payment on the ledger if that is still possible. Returns its id and status."""
@@ -202,10 +235,10 @@ class Asking:
         return key, earlier.verdict
 
     async def _asked_back(
-        self, row: store.Row, message: Message, key: bytes, uetr: str
+        self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment
     ) -> Resolution:
         """Ask the payee's bank for money that has settled, and look whether it came back from there."""
-        books = self.reporter.books
+        books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
         paid = await books.ask(settled, [key], self.account)
         bank = paid[0].payee_bank if paid else None
         for each in await books.ask(settled, [payment_id("pacs.004", uetr)]) if paid else ():
@@ -219,6 +252,9 @@ class Asking:
             text = "This hub passes nothing on to other banks: ask the payee's bank."
             return Resolution("RJCR", "NARR", text)
         if bank is not None:
+            refusal = await refusal_of(books.database, self.vault, bank, key, recalled, row.came_ms)
+            if refusal is not None:
+                return Resolution(DECLINED, refusal.code or "NARR", refusal_text(refusal))
             (why,) = await self.telling.tell(bank, [Told(row.key, key, message)])
             if why is not None and why.is_final:
                 text = f"The payee's bank does not take the recall: {why.sentence}"

@@ -17,6 +17,7 @@ from tallystick.network.iso20022.values import (
     Initiation,
     Party,
     Recall,
+    RecallResolution,
     ReportRequest,
     Return,
     StatusReport,
@@ -60,7 +61,7 @@ def uetrs_about(content: Content) -> list[str]:
     match content:
         case Return():
             originals = [content.original]
-        case Recall() | StatusRequest() | StatusReport():
+        case Recall() | RecallResolution() | StatusRequest() | StatusReport():
             originals = [each.original for each in content.payments]
         case _:
             return []

@@ -4,7 +4,7 @@ Unknown fields are errors, and faults are told together. Paths are relative to t
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Final, Literal
 
@@ -13,6 +13,7 @@ from pydantic import ConfigDict
 from tallystick.network.iso20022.codes import bic_fault
 from tallystick.node.books.config import document_in
 from tallystick.node.books.service_settings import settings_from
+from tallystick.node.iso.bank_codes import BANK_CODE
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,12 @@ class IsoConfig:
     """Its number there."""
     name: str = ""
     """The bank's name, for answers."""
+
+    bank_codes: dict[str, str] = field(default_factory=dict)
+    """BICs by country and national bank code, such as `DE37040044`. They identify the bank of an
+    IBAN in an order without a BIC, and this bank's own IBANs."""
+    order_status: Literal["pacs.002", "pain.002"] = "pacs.002"
+    """The message that answers a pain.001.001.09. Version 03 always gets pain.002."""
 
     account: str = ""
     """The ledger account that payments leave, 40 hex digits; empty: the bank's own."""
@@ -90,6 +97,13 @@ def _wrong(config: IsoConfig) -> list[str]:
         faults.append("clearing_system and member_id belong together")
     if config.bic and (not _BIC.fullmatch(config.bic) or bic_fault(config.bic)):
         faults.append(f"bic: {config.bic!r} is not a BIC, such as DEUTDEFF")
+    for code, bic in config.bank_codes.items():
+        if not BANK_CODE.fullmatch(code):
+            faults.append(
+                f"bank_codes: {code!r} is not a country and bank code in capitals, such as DE37040044"
+            )
+        if not _BIC.fullmatch(bic) or bic_fault(bic):
+            faults.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         faults.append(f"account: {config.account!r} is not an account (40 hex digits)")
     times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s")

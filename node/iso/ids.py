@@ -16,6 +16,7 @@ from tallystick.network.iso20022.values import (
     Initiation,
     Party,
     Recall,
+    RecallResolution,
     Return,
 )
 from tallystick.network.proofs.payment import id_from_uetr
@@ -26,6 +27,8 @@ PAYING: Final = {
     "pacs.008.001.08": CustomerTransfer,
     "pacs.009.001.08": BankTransfer,
     "pacs.004.001.09": Return,
+    "pacs.004.001.10": Return,
+    "pain.001.001.03": Initiation,
     "pain.001.001.09": Initiation,
 }
 """The messages that move money, and their values. Of a pain.001 each order does."""
@@ -34,6 +37,8 @@ _MESSAGE: Final = Tag(b"tallystick/iso/message")
 _ANSWER: Final = Tag(b"tallystick/iso/answer")
 _OTHER: Final = Tag(b"tallystick/iso/other-content")
 _STAMP: Final = re.compile(rb"<GrpHdr><MsgId>[^<]*</MsgId><CreDtTm>[^<]*</CreDtTm>")
+_ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
+"""An order is the same whoever submits it and whenever the file was created."""
 
 
 def pays(message: Message) -> bool:
@@ -46,10 +51,47 @@ def key_of(message: Message) -> bytes:
     uetr = uetr_in(message)
     if uetr is not None:
         return payment_id(message.name, uetr)
-    sender, id_ = _sender(message)
-    key = _MESSAGE.hash(repr((message.name, sender, id_, message.order)).encode())
+    if isinstance(content := message.content, Initiation):
+        account = debited_account(content) or ""
+        return _key("pain.001", account, content.message_id, message.order)
+    return _key(message.name, *_sender(message), message.order)
+
+
+def debited_account(orders: Initiation) -> str | None:
+    """Return the account that the first batch debits, normalised; None if there is no batch.
+
+    It identifies the customer: names are neither unique nor stable.
+    """
+    if not orders.batches:
+        return None
+    account = orders.batches[0].debtor_account
+    return (account.iban or account.number or "").strip().upper()
+
+
+def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
+    """Return the key that earlier releases gave to a pain.001, or to an order without a UETR.
+
+    They identified the customer by the initiating party. Stores and the ledger still hold such
+    keys. Returns None for every other message.
+
+    Args:
+        order: Return the key of the order at this position in the same pain.001 instead.
+    """
+    if not isinstance(message.content, Initiation) or uetr_in(message) is not None:
+        return None
+    return _key("pain.001.001.09", *_sender(message), message.order if order is None else order)
+
+
+def keys_of(message: Message) -> tuple[bytes, ...]:
+    """Return every key under which the message is stored unless it conflicts with another one."""
+    legacy = legacy_key_of(message)
+    return (key_of(message),) if legacy is None else (key_of(message), legacy)
+
+
+def _key(name: str, sender: str, message_id: str, order: int) -> bytes:
+    key = _MESSAGE.hash(repr((name, sender, message_id, order)).encode())
     # An order without a UETR travels under one that is made here, and a return or a recall names that one.
-    return payment_id(message.name, uetr_for(key)) if message.order else key
+    return payment_id(name, uetr_for(key)) if order else key
 
 
 def said_in(message: Message) -> bytes:
@@ -57,7 +99,8 @@ def said_in(message: Message) -> bytes:
     systems write these anew with each attempt, and would pay again if they heard RJCT."""
     if not pays(message):
         return message.content_hash
-    return _OTHER.hash(_STAMP.sub(b"", message.canonical, count=1))
+    stamp = _ORDER_HEADER if message.order else _STAMP
+    return _OTHER.hash(stamp.sub(b"", message.canonical, count=1))
 
 
 def payment_id(name: str, uetr: str) -> bytes:
@@ -110,7 +153,7 @@ def _sender(message: Message) -> tuple[str, str]:
     match content:
         case Initiation(initiator=initiator):
             return _named(initiator), content.message_id
-        case Recall(assigner=assigner):
+        case Recall(assigner=assigner) | RecallResolution(assigner=assigner):
             return _named(assigner), content.message_id
     return ("" if by is None else _named(by)), content.message_id
 

@@ -28,6 +28,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.amounts import amount_of
+from tallystick.node.iso.bank_codes import is_same_bank
 from tallystick.node.iso.booked_payments import Booked
 from tallystick.node.iso.forwarding import transfer_of
 from tallystick.node.iso.ids import keys_of
@@ -485,9 +486,8 @@ def _as_before(earlier: Earlier, amount: Amount | Verdict, payee: bytes | None) 
 
 
 def _is_ours(message: Message, by: Writer) -> bool:
-    """Whether our bank instructs the payment: with its money nobody else's are made. Where one of the two has no BIC, the sender is believed."""
+    """Whether our bank instructs the payment: with its money nobody else's are made. Without a common identifier, the sender is trusted."""
     content = message.content
     if not isinstance(content, CustomerTransfer | BankTransfer | Return):
         return True
-    said, ours = content.instructing.bic, by.bic
-    return not said or not ours or said[:8] == ours[:8]
+    return is_same_bank(content.instructing, by.agent) is not False

@@ -176,8 +176,11 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         registry = CollectorRegistry()
         ProcessMetrics(registry)
         watch = Watch(registry, database, now_ms)
-        answers = Answers(database, vault, by, Folder(config.folder / "out"), watch, now_ms)
-        routing = Destinations(books, vault, bank, now_ms)
+        pain_002 = config.order_status == "pain.002"
+        answers = Answers(
+            database, vault, by, Folder(config.folder / "out"), watch, now_ms, pain_002
+        )
+        routing = Destinations(books, vault, bank, now_ms, by.agent, config.bank_codes)
         handing = None if between is None else between.passing
         zone = zone_of(settings.time_zone)
         give_up_ms = config.give_up_s * 1_000

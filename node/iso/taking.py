@@ -18,6 +18,14 @@ from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.dates import FUTURE_DATE, too_early
 from tallystick.node.iso.ids import key_of_other_content, said_in
+from tallystick.node.iso.order_files import (
+    REUSED_ID,
+    REUSED_ID_TEXT,
+    Known,
+    LegacyOrders,
+    is_summary,
+    with_summaries,
+)
 from tallystick.node.iso.passing.originals import originals_of
 from tallystick.node.iso.records import New, rows_for, unsealed
 from tallystick.node.iso.tables import State
@@ -27,9 +35,10 @@ TOGETHER: Final = 500
 """Messages that are kept in one transaction."""
 REPEATED_MAX: Final = 100_000
 """Messages of one file that came before."""
-
-Known = dict[bytes, tuple[store.Row, Message]]
-"""Earlier messages by their keys."""
+NOT_TAKEN: Final = "NOT_TAKEN"
+"""The reason that an admi.002 gives for an invalid file."""
+INVALID_FILE: Final = "FF01"
+"""The same reason in a pain.002, which uses the ISO 20022 code list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +51,7 @@ class Bad:
     place: str | None = None
     """The element at fault."""
     message: Message | None = None
-    reason: str = "NOT_TAKEN"
+    reason: str = NOT_TAKEN
     """The code that the answer gives."""
 
 
@@ -108,11 +117,15 @@ class Intake:
             return taken
 
     async def _read(self, pieces: Iterable[bytes], taken: Taken) -> None:
-        messages = read_in_parts(pieces)
+        messages, legacy = with_summaries(read_in_parts(pieces)), LegacyOrders(self._known)
         now = datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
         while some := await asyncio.to_thread(_next, messages, now):
             originals = await originals_of(self._database, (each.content for each in some))
             new = await asyncio.to_thread(rows_for, self._vault, some, originals)
+            new = await legacy.rekeyed(new, some)
+            for summary in filter(is_summary, some):
+                if await legacy.contradicts(summary):
+                    raise _reused_id(summary)
             keys = {each.key for each in new}
             known = await self._known(keys)
             if known or len(keys) < len(some):
@@ -149,13 +162,16 @@ def _sorted(
         elif hashes[each.key] == said:
             if each.key in known and _counts(row := known[each.key][0], taken):
                 taken.repeated.append(row.number)
-        elif message.name.startswith("pain.") and not message.order:
-            sentence = "Its message id came before, in a message that said something else. That one counts, and nothing of this one is paid."
-            raise _BadFile(Bad(message.reference or "", sentence))
+        elif is_summary(message):
+            raise _reused_id(message)
         else:
             other = key_of_other_content(each.key, message)
             left[other] = replace(each, key=other)
     return list(left.values())
+
+
+def _reused_id(summary: Message) -> _BadFile:
+    return _BadFile(Bad(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID))
 
 
 def _counts(row: store.Row, taken: Taken) -> bool:

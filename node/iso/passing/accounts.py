@@ -28,9 +28,12 @@ def others(
 ) -> dict[bytes, NotTaken]:
     """The payments that do not go from an account of the sending bank to the account with us that their message names, and why."""
     payments = list(payments)
-    banks = _banks(look, {each for passed, _ in payments for each in (passed.payer, passed.payee)})
     marks = [_payee_of(message) for _, message in payments]
     known, root = directory(look, {mark for mark in marks if mark}), _root(look, own)
+    paid = {each for passed, _ in payments for each in (passed.payer, passed.payee)}
+    banks = _banks(look, paid | set(known.values()))
+    # For a payee at another bank we are an intermediary, and are paid at our own account.
+    known = {mark: account for mark, account in known.items() if banks.get(account, own) == own}
     wrong = {}
     for (passed, _), mark in zip(payments, marks, strict=True):
         fault = _bank_fault(sender, own, passed, banks)

@@ -9,7 +9,13 @@ from typing import Final
 from tallystick.network.iso20022.faults import Unreadable
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.tree import Amount
-from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Recall, Return
+from tallystick.network.iso20022.values import (
+    BankTransfer,
+    CustomerTransfer,
+    Recall,
+    RecallResolution,
+    Return,
+)
 from tallystick.network.wire.money import decimals_of, format_amount
 from tallystick.node.iso.passing import bounds
 from tallystick.node.iso.passing.envelope import Notice, NotTaken, Passed
@@ -51,7 +57,7 @@ def judge(
 def judge_notice(notice: Notice) -> tuple[Message | None, NotTaken | None]:
     """The message, or why it is not taken."""
     message, fault = _message(notice.notice, notice.name, notice.document)
-    if message is not None and not isinstance(message.content, Recall):
+    if message is not None and not isinstance(message.content, Recall | RecallResolution):
         return None, refusal(
             notice.notice, "FF01", f"a {notice.name} is not passed on without a payment"
         )

@@ -182,8 +182,14 @@ def _keep(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
 
 
 def _early(connection: Connection, sender: int, notices: Sequence[Notice]) -> dict[bytes, NotTaken]:
-    """The notices about payments that we have not got from this bank, or not yet."""
-    about = [Key(Side.GOT, sender, each.about) for each in notices]
+    """Refuse notices about payments that did not pass between the two banks, or not yet.
+
+    A recall is about a payment from the sender, and its response (camt.029) about one to it.
+    """
+    about = [
+        Key(Side.GIVEN if each.name.startswith("camt.029") else Side.GOT, sender, each.about)
+        for each in notices
+    ]
     there = store.found(connection, about)
     wrong = {}
     for each, key in zip(notices, about, strict=True):

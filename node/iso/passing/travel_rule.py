@@ -1,18 +1,30 @@
 """What has to travel with a payment: who pays, who is paid, and their accounts (in the EU, Articles 4 and 5 of Regulation 2023/1113).
 
-The payer's address, or a number that identifies him, is wanted where money crosses a border. Banks that pay for themselves are known by their
+A payment across a border also needs the payer's address, an identification number, or the date and
+place of birth (Article 4), unless all of its banks are in the European Economic Area (Article 5).
+
+Banks that pay for themselves are known by their
 names or codes, which the messages' own checks demand. Not here: thresholds. A network's banks send the data with every payment, however small.
 """
 
 from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.values import (
+    Account,
     Agent,
     BankTransfer,
     Content,
     CustomerTransfer,
     Underlying,
 )
+
+_EEA: Final = frozenset(
+    """
+    AT BE BG CY CZ DE DK EE ES FI FR GR HR HU IE IS IT LI LT LU LV MT NL NO PL PT RO SE SI SK
+    AX GF GP MF MQ RE YT
+    """.split()  # noqa: SIM905
+)
+"""The European Economic Area, and the parts of the EU that have their own country codes."""
 
 
 class Missing(NamedTuple):
@@ -27,7 +39,8 @@ _PAYER: Final = Missing("RR02", "the payer's name is missing (Dbtr/Nm)")
 _PAYER_ACCOUNT: Final = Missing("RR01", "the payer's account is missing (DbtrAcct)")
 _PAYER_PLACE: Final = Missing(
     "RR02",
-    "the payer's address is missing, which a payment across a border needs (Dbtr/PstlAdr with TwnNm and Ctry, or a number in Dbtr/Id)",
+    "the payer's address is missing (Dbtr/PstlAdr with TwnNm and Ctry, or a number or the date and"
+    " place of birth in Dbtr/Id): only domestic payments and those within the EEA need none",
 )
 _PAYEE: Final = Missing("RR03", "the payee's name is missing (Cdtr/Nm)")
 _PAYEE_ACCOUNT: Final = Missing("AC03", "the payee's account is missing (CdtrAcct)")
@@ -37,27 +50,34 @@ def missing_in(content: Content) -> tuple[Missing, ...]:
     """What a payment's message lacks; nothing for messages that pay for no customer."""
     match content:
         case CustomerTransfer():
-            return _missing(content)
+            return _missing(content, content.instructing, content.instructed)
         case BankTransfer(covers=Underlying() as covered):
-            return _missing(covered)
+            return _missing(covered, content.instructing, content.instructed)
         case _:
             return ()
 
 
-def _missing(payment: CustomerTransfer | Underlying) -> tuple[Missing, ...]:
+def _missing(payment: CustomerTransfer | Underlying, *settling: Agent) -> tuple[Missing, ...]:
     payer, payee = payment.debtor, payment.creditor
-    between = _country(payment.debtor_agent), _country(payment.creditor_agent)
+    countries = {
+        _country(payment.debtor_agent, payment.debtor_account),
+        _country(payment.creditor_agent, payment.creditor_account),
+    }
+    is_domestic = len(countries) == 1 and None not in countries
+    in_eea = countries | {each.bic[4:6] for each in settling if each.bic} <= _EEA
     placed = (payer.town and payer.country) or payer.bic or payer.lei or payer.other_ids
     wanted = (
         (_PAYER, payer.name or payer.bic or payer.lei),
         (_PAYER_ACCOUNT, payment.debtor_account),
-        (_PAYER_PLACE, placed or (between[0] == between[1] and between[0])),
+        (_PAYER_PLACE, placed or payer.birth or is_domestic or in_eea),
         (_PAYEE, payee.name or payee.bic or payee.lei),
         (_PAYEE_ACCOUNT, payment.creditor_account),
     )
     return tuple(lack for lack, there in wanted if not there)
 
 
-def _country(agent: Agent) -> str | None:
-    """Where a bank is, by its BIC; None if it has none."""
-    return None if agent.bic is None else agent.bic[4:6]
+def _country(agent: Agent, account: Account | None) -> str | None:
+    """Return a bank's country, from its BIC or else from its customer's IBAN."""
+    if agent.bic is not None:
+        return agent.bic[4:6]
+    return account.iban[:2] if account is not None and account.iban else None

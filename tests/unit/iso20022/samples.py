@@ -67,7 +67,14 @@ BODIES = {
     f"<CtrlSum>41</CtrlSum><InitgPty><Nm>Müller</Nm></InitgPty></GrpHdr><PmtInf><PmtInfId>B-1</PmtInfId><PmtMtd>TRF</PmtMtd>"
     f"<ReqdExctnDt><Dt>{DAY}</Dt></ReqdExctnDt>{party('Dbtr', 'Müller')}{account('DbtrAcct')}{agent('DbtrAgt', 'BANKDEFF')}"
     f"{ORDER}{ORDER}</PmtInf></CstmrCdtTrfInitn>",
+    "camt.029.001.09": f"<RsltnOfInvstgtn><Assgnmt><Id>M-1</Id><Assgnr>{agent('Agt', 'BANKFRPP')}</Assgnr>"
+    f"<Assgne>{agent('Agt', 'BANKDEFF')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt><Sts><Conf>RJCR</Conf></Sts>"
+    f"<CxlDtls><TxInfAndSts>{ABOUT}<CxlStsRsnInf><Rsn><Cd>CUST</Cd></Rsn></CxlStsRsnInf></TxInfAndSts></CxlDtls></RsltnOfInvstgtn>",
 }  # fmt: skip
+BODIES["pacs.004.001.10"] = BODIES["pacs.004.001.09"]
+BODIES["pain.001.001.03"] = (
+    BODIES["pain.001.001.09"].replace("BICFI>", "BIC>").replace(f"<Dt>{DAY}</Dt>", DAY)
+)
 
 HEADER = (
     f'<AppHdr xmlns="{NAMESPACE}head.001.001.02"><Fr>{agent("FIId", "BANKDEFF")}</Fr><To>{agent("FIId", "BANKFRPP")}</To>'

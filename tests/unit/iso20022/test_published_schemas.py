@@ -1,9 +1,11 @@
 """Our structure is that of the published schemas, element by element, and so are our verdicts on the published samples."""
 
 import json
+from dataclasses import fields
 from functools import cache
+from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args, get_origin, get_type_hints
 
 import pytest
 from lxml import etree
@@ -117,7 +119,33 @@ def compare(
         compare(schema, each.get("type"), ours.parts[name].content, f"{path}/{name}", seen)
 
 
-@pytest.mark.parametrize("name", [*DOCUMENTS, *HEADERS])
+WITHOUT_SCHEMA = ("pacs.004.001.10", "pain.001.001.03")
+"""The shared vectors have no schema for these. pyiso20022's classes are generated from them."""
+
+
+@pytest.mark.parametrize("name", WITHOUT_SCHEMA)
+def test_other_versions_have_the_elements_of_their_generated_bindings(name: str) -> None:
+    module = name.replace(".", "_")
+    pending = [
+        (import_module(f"pyiso20022.{name[:4]}.{module}.{module}").Document, DOCUMENTS[name])
+    ]
+    seen = set()
+    while pending:
+        theirs, ours = pending.pop()
+        if isinstance(ours, Format) or ours.free or (theirs, id(ours)) in seen:
+            continue
+        seen.add((theirs, id(ours)))
+        assert [each.metadata["name"] for each in fields(theirs)] == list(ours.parts), ours.name
+        hints = get_type_hints(theirs)
+        for each, part in zip(fields(theirs), ours.parts.values(), strict=True):
+            kind = hints[each.name]
+            assert (get_origin(kind) is list) == (part.most > 1), (ours.name, part.tag)
+            inner = (it for it in get_args(kind) if it is not type(None))
+            pending.append((next(inner, kind), part.content))
+    assert len(seen) > 30
+
+
+@pytest.mark.parametrize("name", sorted({*DOCUMENTS, *HEADERS} - {*WITHOUT_SCHEMA}))
 def test_every_element_stands_where_the_published_schema_has_it_and_takes_the_same_texts(
     published: Path, name: str
 ) -> None:

@@ -91,7 +91,7 @@ async def test_orders_under_the_id_of_another_message_are_refused_together(tmp_p
     async with hub(tmp_path, database) as bank:
         await bank.take(text)
         taken = await bank.take(text.replace("Anna Blau", "Anna Rot"))
-        assert "said something else" in taken.bad.sentence
+        assert "MsgId was used before" in taken.bad.sentence
         await bank.work()
         assert len(bank.payments.paid) == 2
 

@@ -90,7 +90,8 @@ async def test_whoever_leaves_out_who_pays_or_is_paid_hears_it_before_he_pays(
 ):
     payer, payee = town.root(ALDER), town.root(BIRCH)
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, _):
-        short = message(**{lacking: "<Cdtr>" if "<Cdtr>" in lacking else ""})
+        # Within the EEA no address is required, so the payee's bank is in Switzerland.
+        short = message(**{lacking: "<Cdtr>" if "<Cdtr>" in lacking else ""}, BANKFRPP="BANKCHZZ")
         (refused,) = await alder.passing.hand_over(
             BIRCH, [handed(town, payer, payee, message=short)]
         )

@@ -1,0 +1,64 @@
+"""Determines which bank an agent or an IBAN in a message belongs to.
+
+SEPA orders need no BIC, so the setting `bank_codes` maps the national bank codes in IBANs to BICs.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from tallystick.network.iso20022.values import Agent
+
+BANK_CODE: Final = re.compile(r"[A-Z]{2}[A-Z0-9]{1,30}")
+"""A country code, followed by the characters that come after an IBAN's check digits."""
+
+_ITALIAN_FORMAT: Final = ("IT", "SM")
+"""Countries whose IBANs have a check letter before the bank code."""
+
+_IBAN_COUNTRY: Final = {
+    territory: country
+    for country, territories in {
+        "FI": "AX",
+        "FR": "BL GF GP MC MF MQ NC PF PM RE TF WF YT",
+        "GB": "GG IM JE",
+        "DK": "FO GL",
+    }.items()
+    for territory in territories.split()
+}
+"""Territories whose banks share a banking system, and often IBANs, with another country."""
+
+
+class BankCodes:
+    """The configured bank codes, such as `DE37040044`, each with its bank's BIC."""
+
+    def __init__(self, bics: Mapping[str, str]) -> None:
+        self._bics = dict(bics)
+        self._banks = {bic[:8] for bic in bics.values()}
+        self._lengths = sorted({len(code) for code in bics}, reverse=True)
+
+    def bic_of(self, iban: str) -> str | None:
+        """Return the BIC for the longest configured code that matches, or None."""
+        code = (iban[:2] + iban[5 if iban[:2] in _ITALIAN_FORMAT else 4 :]).upper()
+        return next(filter(None, (self._bics.get(code[:n]) for n in self._lengths)), None)
+
+    def excludes(self, iban: str, bic: str) -> bool:
+        """Return whether an IBAN is not one of this bank.
+
+        If no code of the bank is configured, only a code of another bank or another country
+        excludes an IBAN.
+        """
+        if (found := self.bic_of(iban)) is not None:
+            return found[:8] != bic[:8]
+        countries = {_IBAN_COUNTRY.get(each, each) for each in (iban[:2], bic[4:6])}
+        return bic[:8] in self._banks or len(countries) > 1
+
+
+def is_same_bank(one: Agent | None, other: Agent | None) -> bool | None:
+    """Return whether two agents are one bank, ignoring branches; None if that cannot be told."""
+    if one is None or other is None:
+        return None
+    if one.bic and other.bic:
+        return one.bic[:8] == other.bic[:8]
+    if one.member_id and other.member_id and one.clearing_system == other.clearing_system:
+        return one.member_id == other.member_id
+    return None
