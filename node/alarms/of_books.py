@@ -93,4 +93,12 @@ BOOKS_ALARMS: Final = (
         "No node has the blocks that {{ $labels.node }} need next",
         "The books stand still until somebody gives them these blocks.",
     ),
+    Alarm(
+        "PeopleKeysMismatch",
+        Severity.TICKET,
+        'tallystick_books_open_alarms{kind="people-keys"} > 0',
+        0,
+        "The store and the key database of {{ $labels.node }} do not match",
+        "Erased data may be present, or records may lack their keys. GET /v1/status has the details.",
+    ),
 )

@@ -1,18 +1,26 @@
 """What people have added, as records about somebody: how it is shown to him, erased, and found again under new secrets."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
 
 from tallystick.node.books.kept import notes, references
 from tallystick.node.books.kept.references import Named, batched
-from tallystick.node.books.kept.sealing import REFERENCE, WEBHOOK, people_in
+from tallystick.node.books.kept.sealing import (
+    REFERENCE,
+    WEBHOOK,
+    note_purpose,
+    people_in,
+    reference_purpose,
+    written,
+)
 from tallystick.node.books.kept.tables import DELIVERIES, NOTES, REFERENCES, WEBHOOKS
 from tallystick.node.books.tables import GENERATIONS, tables_of
 from tallystick.node.books.telling import webhooks
-from tallystick.node.people.marks import folded
-from tallystick.node.people.records import After, Kind, Record, Somebody
+from tallystick.node.people import persons
+from tallystick.node.people.marks import account_mark, folded
+from tallystick.node.people.records import SAMPLE, After, Kind, Record, Separation, Somebody
 from tallystick.node.people.vault import Vault
 
 TOGETHER: Final = 1_000
@@ -37,7 +45,7 @@ def _erase_references(connection: Connection, somebody: Somebody) -> int:
 
 def _reference_rows(connection: Connection, somebody: Somebody) -> Iterator[Row[Any]]:
     """References of his payments, and of those that he got: their texts may name him as well."""
-    own = REFERENCES.c.account.in_(somebody.accounts)
+    own = _own(REFERENCES, somebody)
     seen: set[Named] = set()
     for where in (own, *map(references.among, batched(paid_to(connection, somebody.accounts)))):
         for row in connection.execute(
@@ -90,7 +98,7 @@ def _notes_about(connection: Connection, vault: Vault, somebody: Somebody) -> It
 
 
 def _erase_notes(connection: Connection, somebody: Somebody) -> int:
-    return connection.execute(delete(NOTES).where(NOTES.c.account.in_(somebody.accounts))).rowcount
+    return connection.execute(delete(NOTES).where(_own(NOTES, somebody))).rowcount
 
 
 def _webhook_rows(connection: Connection, somebody: Somebody) -> Sequence[Row[Any]]:
@@ -135,9 +143,104 @@ def _next(
     return connection.execute(some).all()
 
 
+def _own(table: Table, somebody: Somebody) -> ColumnElement[bool]:
+    """Select a person's rows by account, or by id (a full scan) if their marks are lost."""
+    if somebody.marks:
+        return table.c.account.in_(somebody.accounts)
+    return table.c.people.in_(somebody.ids)
+
+
+def _shared_references(connection: Connection, _: Vault, somebody: Somebody, held: Somebody) -> int:
+    own = {(row.account, row.id) for row in _reference_rows(connection, somebody)}
+    if not own:
+        return 0
+    payers = set(held.accounts)
+    received = {each for some in persons.batched(payers) for each in paid_to(connection, some)}
+    return sum(named[0] in payers or named in received for named in own)
+
+
+def _shared_webhooks(connection: Connection, _: Vault, somebody: Somebody, held: Somebody) -> int:
+    own = {row.number for row in _webhook_rows(connection, somebody)}
+    return sum(row.number in own for row in _webhook_rows(connection, held))
+
+
+def _reassign_references(connection: Connection, vault: Vault, separation: Separation) -> None:
+    _reassign(connection, vault, separation, REFERENCES, reference_purpose)
+
+
+def _reassign_notes(connection: Connection, vault: Vault, separation: Separation) -> None:
+    _reassign(connection, vault, separation, NOTES, note_purpose)
+
+
+def _reassign(
+    connection: Connection,
+    vault: Vault,
+    separation: Separation,
+    table: Table,
+    purpose_of: Callable[[bytes, bytes], str],
+) -> None:
+    for account in Somebody((), tuple(separation.owners)).accounts:
+        owner = separation.owners[account_mark(account)]
+        misplaced = select(table).where(table.c.account == account, table.c.people != owner)
+        for row in connection.execute(misplaced).all():
+            purpose = purpose_of(account, row.id)
+            if (data := vault.open(people_in(row.people), row.sealed, purpose)) is not None:
+                key = [column == row._mapping[column] for column in table.primary_key]
+                sealed = vault.seal([owner], data, purpose)
+                connection.execute(
+                    update(table).where(*key).values(people=written([owner]), sealed=sealed)
+                )
+
+
+def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = _webhook_rows(connection, Somebody(tuple(separation.ids), ()))
+    for webhook in webhooks.read(vault, rows):
+        viewer = webhooks.written_viewer(webhook.viewer)
+        columns = webhooks.sealed_columns(vault, viewer, webhook.secrets)
+        connection.execute(
+            update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number).values(columns)
+        )
+
+
+def _stale_references(connection: Connection, vault: Vault) -> bool:
+    keys = REFERENCES.c.account, REFERENCES.c.id
+    for order in (keys, [key.desc() for key in keys]):
+        rows = connection.execute(select(REFERENCES).order_by(*order).limit(SAMPLE)).all()
+        tokens = {(row.account, row.id): row.token for row in rows}
+        for named, text in references.read(vault, rows).items():
+            if tokens[named] not in vault.tokens(folded(text), REFERENCE):
+                return True
+    return False
+
+
+def _stale_webhooks(connection: Connection, vault: Vault) -> bool:
+    rows = connection.execute(select(WEBHOOKS)).all()
+    makers = {row.number: row.maker for row in rows}
+    return any(
+        makers[each.number] not in vault.tokens(webhooks.written_viewer(each.viewer), WEBHOOK)
+        for each in webhooks.read(vault, rows)
+    )
+
+
 KINDS: Final = (
-    Kind("references", _references_about, _erase_references, _renew_references),
-    Kind("notes", _notes_about, _erase_notes),
-    Kind("webhooks", _webhooks_about, _erase_webhooks, _renew_webhooks),
+    Kind(
+        "references",
+        _references_about,
+        _erase_references,
+        _renew_references,
+        shared=_shared_references,
+        reassign=_reassign_references,
+        is_stale=_stale_references,
+    ),
+    Kind("notes", _notes_about, _erase_notes, reassign=_reassign_notes),
+    Kind(
+        "webhooks",
+        _webhooks_about,
+        _erase_webhooks,
+        _renew_webhooks,
+        shared=_shared_webhooks,
+        reassign=_reassign_webhooks,
+        is_stale=_stale_webhooks,
+    ),
 )
 """Of the books."""

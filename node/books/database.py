@@ -158,6 +158,11 @@ async def write_once_up(
             await asyncio.sleep(AGAIN_S)
 
 
+def restore_marker(path: Path) -> Path:
+    """Return the file that exists while the SQLite store at `path` is being restored."""
+    return Path(f"{path.resolve()}.restoring")
+
+
 class SqliteDatabase:
     """One file. Reads run side by side in threads, writes one after the other."""
 
@@ -173,6 +178,11 @@ class SqliteDatabase:
             raise OperationalError(
                 f"{path} lies on a network file system ({kind}), where SQLite's files get damaged. Name a folder on a disk of this"
                 f' machine, or use PostgreSQL: database = "postgresql://USER@HOST/NAME"'
+            )
+        if restore_marker(path).exists():
+            raise OperationalError(
+                f"a restore of {path} is running or was interrupted. Wait for it, or run"
+                " `tallystick books restore` again"
             )
         self.path = path
         self._is_there = False

@@ -4,6 +4,7 @@ Whose directory somebody reads and changes follows from his token (`seeing`): a 
 none. Not here: what is kept (`node.people.payees`), and the scopes that a change needs (`api.payees`, `pages.payees`).
 """
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -19,6 +20,7 @@ from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Books, Look
 from tallystick.node.books.views import Party
 from tallystick.node.people import payees
+from tallystick.node.people.authors import conceal_principal
 from tallystick.node.people.payees import Added, Entry, Wrong
 from tallystick.node.people.payees_named import Payee, payee_of, reading_of
 from tallystick.node.people.persons import batched
@@ -143,8 +145,9 @@ async def put(
 
     def work(connection: Connection) -> Added:
         new = [payee for _, payee in read]
+        author = conceal_principal(vault, viewer.name)
         return payees.add(
-            connection, vault, bank, new, shared, viewer.name, now_ms, replace=replace, check=check
+            connection, vault, bank, new, shared, author, now_ms, replace=replace, check=check
         )
 
     return await books.database.keep(work)
@@ -152,7 +155,9 @@ async def put(
 
 async def remove(books: Books, viewer: Viewer, id_: bytes, now_ms: int) -> None:
     """End an entry of his bank's directory."""
-    await books.database.keep(payees.remove, bank_of(viewer), id_, viewer.name, now_ms)
+    bank = bank_of(viewer)
+    author = await asyncio.to_thread(conceal_principal, vault_of(books), viewer.name)
+    await books.database.keep(payees.remove, bank, id_, author, now_ms)
 
 
 def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], list[Wrong]]:

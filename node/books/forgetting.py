@@ -12,7 +12,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.asking.accounts import balances, history
 from tallystick.node.books.asking.wanted import Wanted
@@ -22,8 +22,8 @@ from tallystick.node.books.views import Balance, Line
 from tallystick.node.people.duty import kept_until
 from tallystick.node.people.marks import ANYBODY
 from tallystick.node.people.records import After, Kind, Record, Somebody
-from tallystick.node.people.store import forget_links
-from tallystick.node.people.vault import REMEMBERED_S, PersonId
+from tallystick.node.people.store import count_shared, log_erased
+from tallystick.node.people.vault import REMEMBERED_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
 
@@ -48,6 +48,8 @@ class Known:
     """Kind of record → what there is of it."""
     hold: tuple[str, int] | None
     """Why he may not be erased, and since when (ms)."""
+    protected: int = 0
+    """How many of the records are also about another person who is under a legal hold."""
 
     def last_ms(self) -> int | None:
         """When something was known about him last."""
@@ -60,6 +62,8 @@ class Known:
         found = []
         if self.hold is not None:
             found.append(f"a legal hold keeps him: {self.hold[0]}")
+        if self.protected:
+            found.append(_protected_message(self.protected))
         for each in self.accounts:
             held = [balance for balance in each.balances if balance.balance_minor]
             if held:
@@ -83,9 +87,30 @@ async def known_about(books: Books, kinds: Sequence[Kind], person: PersonId) -> 
     def read(look: Look) -> Known:
         records = {kind.name: tuple(kind.about(look.connection, vault, somebody)) for kind in kinds}
         accounts = tuple(_account(look, account) for account in somebody.accounts)
-        return Known(somebody, accounts, records, hold)
+        protected = count_protected(look.connection, vault, kinds, somebody)
+        return Known(somebody, accounts, records, hold, protected)
 
     return await books.ask(read)
+
+
+def count_protected(
+    connection: Connection, vault: Vault, kinds: Sequence[Kind], somebody: Somebody
+) -> int:
+    """Count the records that erasing a person would take from others under a legal hold."""
+    ids, marks = vault.all_held()
+    held = Somebody(
+        tuple(each for each in ids if each not in somebody.ids),
+        tuple(each for each in marks if each not in somebody.marks),
+    )
+    if not held.ids:
+        return 0
+    unlinked = (kind.shared(connection, vault, somebody, held) for kind in kinds if kind.shared)
+    return count_shared(connection, somebody.ids, held.ids) + sum(unlinked)
+
+
+def _protected_message(count: int) -> str:
+    records = "1 record is" if count == 1 else f"{count:,} records are"
+    return f"{records} shared with another person who is under a legal hold"
 
 
 def _account(look: Look, account: bytes) -> KnownAccount:
@@ -113,25 +138,81 @@ async def payments_of(books: Books, account: bytes) -> list[Line]:
 async def erase(
     books: Books, kinds: Sequence[Kind], somebody: Somebody, wait_s: float = REMEMBERED_S
 ) -> tuple[int, dict[str, int]]:
-    """Erase somebody: the number of keys that were destroyed, and of records by their kinds. Nobody has asked whether he may be: see
-    `Known.obstacles`. `wait_s`: until no process writes tokens of earlier secrets any more."""
+    """Erase a person. The caller checks balances and the retention period (`Known.obstacles`).
+
+    Args:
+        books: The store and its vault.
+        kinds: All kinds of records.
+        somebody: The person.
+        wait_s: How long other processes may still write tokens with an earlier search secret.
+
+    Returns:
+        The number of destroyed keys, and the number of deleted records of each kind.
+
+    Raises:
+        OperationalError: A legal hold applies, or the key database cannot be scrubbed. Nothing
+            was erased.
+        ScrubFailed: The person was erased, but remains of the keys are still on disk.
+    """
     vault = books.keys
+    await asyncio.to_thread(vault.keys.check_scrub)
 
-    def rows(connection: Connection, whose: Somebody) -> dict[str, int]:
-        gone = {kind.name: kind.erase(connection, whose) for kind in kinds}
-        forget_links(connection, whose.ids)
-        return gone
+    def delete_unless_held(connection: Connection) -> dict[str, int]:
+        # A hold may have been placed while the operator was reading the confirmation prompt.
+        if hold := vault.held(somebody.ids[0]):
+            raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
+        if protected := count_protected(connection, vault, kinds, somebody):
+            raise OperationalError(f"nothing was erased: {_protected_message(protected)}")
+        return delete_records(connection, kinds, somebody)
 
-    gone = await books.database.keep(rows, somebody)
+    gone = await books.database.keep(delete_unless_held)
+    keys = await destroy_keys(books, kinds, somebody.ids, wait_s)
+    try:
+        await asyncio.to_thread(vault.scrub)
+    except OperationalError as error:
+        raise ScrubFailed(error, keys, gone) from None
+    return keys, gone
+
+
+class ScrubFailed(OperationalError):
+    """An erasure is complete except for the remains of the keys in the key database's files."""
+
+    def __init__(self, cause: OperationalError, keys: int, records: dict[str, int]) -> None:
+        super().__init__(
+            f"the keys are deleted but may still be on disk: {cause}. Run `tallystick people"
+            " repair` to complete the erasure"
+        )
+        self.keys, self.records = keys, records
+
+
+def delete_records(
+    connection: Connection, kinds: Sequence[Kind], somebody: Somebody
+) -> dict[str, int]:
+    """Delete a person's records and log that in the store. Return the count of each kind."""
+    gone = {kind.name: kind.erase(connection, somebody) for kind in kinds}
+    log_erased(connection, somebody.ids)
+    return gone
+
+
+async def destroy_keys(
+    books: Books, kinds: Sequence[Kind], ids: Sequence[PersonId], wait_s: float
+) -> int:
+    """Discard stored reports, rotate the search secret and destroy keys. Return their number."""
+    vault = books.keys
     if (anybody := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
-        await books.database.keep(rows, Somebody((anybody,), ()))
-        await asyncio.to_thread(vault.erase, anybody)
+        await books.database.keep(delete_records, kinds, Somebody((anybody,), ()))
+        await asyncio.to_thread(vault.destroy, [anybody])
     await asyncio.to_thread(vault.renew_secrets)
     await asyncio.sleep(wait_s)
+    await rebuild_tokens(books, kinds)
+    await asyncio.to_thread(vault.drop_secrets)
+    return await asyncio.to_thread(vault.destroy, ids)
+
+
+async def rebuild_tokens(books: Books, kinds: Sequence[Kind]) -> None:
+    """Rewrite all search tokens with the newest secret."""
     for kind in kinds:
         if kind.renew is not None:
             after: After | None = None
-            while after := await books.database.keep(kind.renew, vault, after):
+            while after := await books.database.keep(kind.renew, books.keys, after):
                 pass
-    await asyncio.to_thread(vault.drop_secrets)
-    return await asyncio.to_thread(vault.erase, somebody.ids[0]), gone

@@ -7,11 +7,10 @@ from pathlib import Path
 from typing import Final
 
 from prometheus_client import CollectorRegistry
-from sqlalchemy import Connection
 
 from tallystick.network.proofs.governed import APPOINTMENT
 from tallystick.network.wire.faults import OperationalError
-from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.api.expiring import watch_expiring
@@ -34,12 +33,11 @@ from tallystick.node.books.config import BooksConfig
 from tallystick.node.books.credentials import credentials_of, now_ms
 from tallystick.node.books.database import Database, write_once_up
 from tallystick.node.books.ethereum.route import ETHEREUM, ethereum_handlers
-from tallystick.node.books.kept.migrating import migrate
 from tallystick.node.books.pages import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.node.books.reconciliation import check_at_startup, prepare
 from tallystick.node.books.snapshot import Books
 from tallystick.node.books.time_zones import zone_of
 from tallystick.node.books.writing.generations import begin_books
-from tallystick.node.people.store import bind
 from tallystick.node.people.vault import Vault, open_vault
 from tallystick.node.runtime.process_metrics import ProcessMetrics
 from tallystick.wallet.client import Wallet
@@ -84,7 +82,9 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
         raise OperationalError(f"{source}: network: {error}") from None
     genesis = network.genesis
     vault = open_vault(config, source)
-    await write_once_up(database, _prepare, genesis, vault)
+    await write_once_up(database, begin_books, genesis)
+    await prepare(Books(database, genesis, vault=vault))
+    await check_at_startup(Books(database, genesis, vault=vault))
     await database.sweep()
     registry = CollectorRegistry()
     ProcessMetrics(registry)
@@ -154,10 +154,3 @@ class Payments:
                     return await wallet.send_unless_paid(signed, PAY_S)
                 outcome = await wallet.send(signed, timeout_s=PAY_S)
                 return await wallet.first_outcome(transaction, outcome)
-
-
-def _prepare(connection: Connection, genesis: Genesis, vault: Vault) -> None:
-    """Make what is missing of the tables and the keys, so that questions are answered before the first block is here."""
-    begin_books(connection, genesis)
-    migrate(connection, vault)
-    bind(connection, vault)

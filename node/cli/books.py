@@ -1,8 +1,9 @@
-"""The commands `tallystick books run`, `follow`, `init` and `rebuild`: history, statements, streams and pages beside
-any node."""
+"""The `tallystick books` commands: run, set up, rebuild, back up and restore the indexer."""
 
+import asyncio
 import json
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated
 
@@ -11,6 +12,7 @@ import typer
 from tallystick.network.installing import pip_install
 from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.node.cli.output import fail, say, words_of
+from tallystick.node.cli.people.session import CommandError, erased_ids, reporting_errors
 from tallystick.node.storage.folder_contents import is_unused
 
 books_app = typer.Typer(
@@ -108,6 +110,100 @@ def rebuild(config: Config, as_json: Json = False) -> None:
         fail(as_json, words_of(error))
     document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
     say(as_json, document, f"the tables are new up to block {heights[-1]:,}, after {seconds:.1f} s")
+
+
+@books_app.command("backup")
+def backup(
+    config: Config,
+    to: Annotated[Path, typer.Option("--to", help="The folder in which to create the backup.")],
+    keys_to: Annotated[
+        Path | None,
+        typer.Option("--keys-to", help="A separate folder for the keys, which expire sooner."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Back up the store and its key database. The services may keep running."""
+    from tallystick.node.books.backup.creation import create_backup
+    from tallystick.node.books.backup.stores import store_at
+    from tallystick.node.books.config import database_url, load_config
+    from tallystick.node.people.vault import open_vault
+
+    with reporting_errors(as_json):
+        settings = load_config(config)
+        store = store_at(database_url(settings, config.parent.resolve()))
+        with closing(open_vault(settings, config)) as vault:
+            made = create_backup(store, vault.keys, to, keys_to)
+    lines = [f"Backup: {made.folder}"]
+    if made.keys_file is not None:
+        lines += [
+            f"Keys: {made.keys_file}",
+            "Delete the key file within 30 days: it opens the data of people erased after today.",
+        ]
+    keys = None if made.keys_file is None else str(made.keys_file)
+    say(as_json, {"backup": str(made.folder), "keys": keys}, *lines)
+
+
+@books_app.command("restore")
+def restore(
+    folder: Annotated[Path, typer.Argument(metavar="BACKUP", help="A folder made by `backup`.")],
+    config: Config,
+    keys: Annotated[
+        Path | None,
+        typer.Option("--keys", help="The backup's key file if it has moved, or any later one."),
+    ] = None,
+    certificates: Annotated[
+        list[Path] | None,
+        typer.Option("--certificate", help="Also repeat the erasure of this certificate."),
+    ] = None,
+    keys_only: Annotated[
+        bool, typer.Option("--keys-only", help="Restore lost keys and keep the current store.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    as_json: Json = False,
+) -> None:
+    """Restore the store and its keys from a backup, and repeat the erasures made since.
+
+    Stop every service that uses the store first. If the command is interrupted, run it again.
+    """
+    from tallystick.node.books.backup import restoration
+    from tallystick.node.books.backup.manifest import read_manifest
+    from tallystick.node.books.config import database_url, load_config
+    from tallystick.node.cli.people.kinds import KINDS
+    from tallystick.node.people.vault import open_vault
+    from tallystick.wallet.network_file import NetworkFile
+
+    with reporting_errors(as_json):
+        settings, created_at = load_config(config), read_manifest(folder).created_at
+        source = restoration.Source(folder, keys, erased_ids(certificates or ()), keys_only)
+        if not yes and not keys_only:
+            question = f"Discard everything that was added to the store after {created_at}?"
+            typer.confirm(question, abort=True, err=True)
+        url = database_url(settings, config.parent.resolve())
+        genesis = NetworkFile.load(settings.network).genesis
+        with closing(open_vault(settings, config)) as vault:
+            done = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
+        if done.repaired.remaining:
+            raise CommandError(
+                "REPAIR_INCOMPLETE", "the backup is restored", *done.repaired.remaining
+            )
+    lines = [
+        f"Restored the backup of {created_at}.",
+        f"Records deleted again because of later erasures: {done.repaired.records:,}.",
+    ]
+    if done.previous_store is not None:
+        lines.append(f"The previous store is {done.previous_store}. Delete it when all is well.")
+    if not done.knew_erasures:
+        lines.append(
+            "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
+            " with `tallystick people repair --certificate FILE`, and place later legal holds again."
+        )
+    document: dict[str, object] = {
+        "created_at": created_at,
+        "records_erased": done.repaired.records,
+        "previous_store": None if done.previous_store is None else str(done.previous_store),
+        "erasure_log_found": done.knew_erasures,
+    }
+    say(as_json, document, *lines)
 
 
 @books_app.command("prove")

@@ -6,12 +6,14 @@ The ledger and the books remember the ids of payments for good, so a payment who
 from collections.abc import Iterator
 from typing import Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select, update
 
 from tallystick.node.iso import store
-from tallystick.node.iso.records import unsealed
-from tallystick.node.people.records import Kind, Record, Somebody
-from tallystick.node.people.store import linked
+from tallystick.node.iso.reassignment import new_people
+from tallystick.node.iso.records import ANSWER, PURPOSE, people_of, unsealed
+from tallystick.node.iso.tables import ANSWERS, MESSAGES
+from tallystick.node.people.records import Kind, Record, Separation, Somebody
+from tallystick.node.people.store import linked, relink
 from tallystick.node.people.vault import Vault
 
 
@@ -31,4 +33,30 @@ def _erase(connection: Connection, somebody: Somebody) -> int:
     return len(keys)
 
 
-HUB_RECORDS: Final = Kind("messages to the hub", _about, _erase)
+def _reassign(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = store.found(connection, linked(connection, store.KIND, list(separation.ids)))
+    messages = unsealed(vault, ((row.people, row.sealed) for row in rows.values()))
+    documents = {
+        key: (people_of(row.people), message.canonical)
+        for (key, row), message in zip(rows.items(), messages, strict=True)
+        if message is not None
+    }
+    for key, new in new_people(separation, documents).items():
+        row, old = rows[key], documents[key][0]
+        sealed = vault.reseal(old, new, row.sealed, PURPOSE)
+        connection.execute(
+            update(MESSAGES)
+            .where(MESSAGES.c.key == key)
+            .values(people=b"".join(new), sealed=sealed)
+        )
+        for answer in connection.execute(
+            select(ANSWERS).where(ANSWERS.c.message == row.number)
+        ).all():
+            sealed = vault.reseal(old, new, answer.sealed, ANSWER)
+            connection.execute(
+                update(ANSWERS).where(ANSWERS.c.id == answer.id).values(sealed=sealed)
+            )
+        relink(connection, store.KIND, key, new)
+
+
+HUB_RECORDS: Final = Kind("messages to the hub", _about, _erase, reassign=_reassign)

@@ -6,6 +6,7 @@ the whole file is what the ledger keeps.
 
 import json
 from base64 import b64decode, b64encode
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
@@ -39,6 +40,8 @@ class Erased:
     records: dict[str, int]
     """Kind of record → how many were deleted."""
     format: int = FORMAT
+    key_ids: Sequence[str] = ()
+    """The random ids of the destroyed keys, in hex. `books restore` repeats the erasure by them."""
 
 
 def signed(erased: Erased, key_pem: bytes, certificate_pem: bytes) -> bytes:

@@ -6,19 +6,23 @@ disk. Not here: who has which key (`persons`), erasing somebody (`vault`).
 
 import asyncio
 import os
+import sqlite3
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
-from sqlalchemy import Connection, Engine, create_engine, event, inspect, text
+from sqlalchemy import Connection, Engine, create_engine, event, insert, inspect, select, text
 from sqlalchemy.engine import URL
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from tallystick.network.wire.faults import OperationalError
-from tallystick.node.people.persons import BOOK, KEYS, PEOPLE
+from tallystick.node.people import postgres_scrub
+from tallystick.node.people.key_upgrade import ALL_TABLES, missing
+from tallystick.node.people.persons import BOOK, KEYS, PEOPLE, TOGETHER_MAX
 from tallystick.node.sql.database_faults import postgres_sentence, sqlite_sentence, state_of
 from tallystick.node.sql.network_folders import network_file_system
 from tallystick.node.sql.postgres_hosts import connect
@@ -31,6 +35,10 @@ BUSY_S: Final = 10.0
 CONNECTIONS: Final = 4
 NO_TABLE: Final = "42P01"
 """PostgreSQL's SQLSTATE."""
+LOCK_TIMEOUT: Final = "55P03"
+SNAPSHOT_WAIT_S: Final = 10.0
+"""How long a scrub waits for older transactions to end."""
+_POLL_S: Final = 0.05
 
 
 class Keys(Protocol):
@@ -56,7 +64,15 @@ class Keys(Protocol):
         ...
 
     def scrub(self) -> None:
-        """Overwrite or give away what deleted rows have left behind."""
+        """Remove what deleted rows have left behind, or raise `OperationalError`."""
+        ...
+
+    def check_scrub(self) -> None:
+        """Raise `OperationalError` if a scrub is bound to fail."""
+        ...
+
+    def copy_to(self, path: Path) -> None:
+        """Write a consistent copy, of any format, into the empty SQLite file `path`."""
         ...
 
     def close(self) -> None: ...
@@ -72,16 +88,25 @@ def open_keys(url: str, folder: Path) -> Keys:
 
 
 @contextmanager
-def _worded(sentence_of: Callable[[BaseException], str | None], where: str) -> Iterator[None]:
+def _worded(
+    sentence_of: Callable[[BaseException], str | None],
+    where: str,
+    label: str = "the keys of people",
+) -> Iterator[None]:
     try:
         yield
     except Exception as error:
         if state_of(error) == NO_TABLE:
             raise OperationalError(missing(where)) from None
+        if state_of(error) == LOCK_TIMEOUT:
+            raise OperationalError(
+                f"another session, such as pg_dump, holds a lock on the key database ({where});"
+                " try again when it has ended"
+            ) from None
         sentence = sentence_of(error)
         if sentence is None:
             raise
-        raise OperationalError(f"the keys of people ({where}): {sentence}") from None
+        raise OperationalError(f"{label} ({where}): {sentence}") from None
 
 
 class SqliteKeys:
@@ -109,7 +134,12 @@ class SqliteKeys:
         @event.listens_for(engine, "connect")
         def _connected(connection: Any, _: object) -> None:
             connection.isolation_level = None
-            for pragma in ("journal_mode=PERSIST", "secure_delete=ON", "synchronous=EXTRA"):
+            for pragma in (
+                "journal_mode=PERSIST",
+                "secure_delete=ON",
+                "synchronous=EXTRA",
+                "temp_store=MEMORY",
+            ):
                 connection.execute(f"PRAGMA {pragma}")
 
         @event.listens_for(engine, "begin")
@@ -145,10 +175,14 @@ class SqliteKeys:
             return work(connection)
 
     def scrub(self) -> None:
-        """Pages are overwritten as rows go. What the journal still holds of them is overwritten here, while nobody else may write."""
+        """Rewrite the file, then overwrite its journal.
+
+        `secure_delete` alone misses the stale copies that a page keeps of rows moved to another.
+        """
         journal = self.path.with_name(self.path.name + "-journal")
         with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
             driver: Any = connection.connection.driver_connection
+            driver.execute("VACUUM")
             driver.execute("BEGIN EXCLUSIVE")
             try:
                 if journal.exists():
@@ -159,6 +193,24 @@ class SqliteKeys:
             finally:
                 driver.execute("COMMIT")
 
+    def is_intact(self) -> bool:
+        """Return whether the file passes SQLite's integrity check."""
+        try:
+            with closing(sqlite3.connect(self.path, BUSY_S)) as file:
+                return bool(file.execute("PRAGMA integrity_check(1)").fetchone() == ("ok",))
+        except sqlite3.OperationalError as error:
+            raise OperationalError(f"{self.where}: {error}") from None
+        except sqlite3.DatabaseError:
+            return False
+
+    def check_scrub(self) -> None:
+        """A process that can write the file can also scrub it."""
+
+    def copy_to(self, path: Path) -> None:
+        with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
+            driver: Any = connection.connection.driver_connection
+            driver.execute("VACUUM INTO ?", [os.fspath(path)])
+
     def close(self) -> None:
         self._reading.dispose()
         self._writing.dispose()
@@ -168,7 +220,9 @@ class PostgresKeys:
     """A server. Its connections live in a thread of their own, so that a `Vault` is asked from any thread, and from a coroutine's work on
     another database, which then waits without holding up the others."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, label: str = "the keys of people") -> None:
+        """`label` names the database in error messages."""
+        self._label = label
         options_of(url)  # whatever is wrong with them is said at the start
         self.where = url.partition("?")[0].rpartition("@")[2]
         own = {"application_name": "tallystick people"}
@@ -207,11 +261,43 @@ class PostgresKeys:
         return self._run(alone)
 
     def scrub(self) -> None:
-        """Write the tables anew, so that the server deletes the files in which old rows lay."""
-        tables = ", ".join(table.name for table in KEYS.sorted_tables)
+        """Rewrite the tables once no snapshot can see the deleted rows."""
+        self.check_scrub()
+        tables, timeout_ms = KEYS.sorted_tables, int(BUSY_S * 1000)
         self._run(
-            lambda connection: connection.execute(text(f"VACUUM FULL {tables}")), "AUTOCOMMIT"
+            lambda connection: postgres_scrub.rewrite(connection, tables, timeout_ms), "AUTOCOMMIT"
         )
+
+    def check_scrub(self) -> None:
+        self._run(
+            lambda connection: postgres_scrub.require_ownership(connection, KEYS.sorted_tables)
+        )
+        horizon = self._run(postgres_scrub.horizon)
+        deadline_s = time.monotonic() + SNAPSHOT_WAIT_S
+        while found := self._run(lambda connection: postgres_scrub.blockers(connection, horizon)):
+            if time.monotonic() >= deadline_s:
+                raise OperationalError(
+                    f"{found[0]} keeps deleted keys in the files of the key database"
+                    f" ({self.where}); end it and try again"
+                )
+            time.sleep(_POLL_S)
+
+    def copy_to(self, path: Path) -> None:
+        def copy(source: Connection) -> None:
+            engine = create_engine(URL.create("sqlite", database=os.fspath(path)))
+            try:
+                with engine.begin() as target:
+                    for table in ALL_TABLES:
+                        if inspect(source).has_table(table.name):
+                            table.create(target)
+                            rows = source.execute(select(table)).mappings()
+                            for some in rows.partitions(TOGETHER_MAX):
+                                target.execute(insert(table), [dict(row) for row in some])
+            finally:
+                engine.dispose()
+
+        with _worded(sqlite_sentence, str(path)):
+            self._run(copy, "REPEATABLE READ")
 
     def _run(self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED") -> T:
         async def run() -> T:
@@ -220,7 +306,7 @@ class PostgresKeys:
                 async with connection.begin():
                     return await connection.run_sync(work)
 
-        with _worded(postgres_sentence, self.where):
+        with _worded(postgres_sentence, self.where, self._label):
             future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # work on another database, in a loop that goes on meanwhile
                 return await_only(asyncio.wrap_future(future))
@@ -233,9 +319,21 @@ class PostgresKeys:
         self._loop.close()
 
 
-def missing(where: str) -> str:
-    """What to tell whoever has no keys."""
-    return (
-        f"there are no keys of people at {where}. If the books have run before, put back the key database that belongs to them: what is sealed"
-        " opens with no other. If they have not, start them with `tallystick books run`"
-    )
+def store_secret(url: str, folder: Path) -> bytes | None:
+    """Read the store secret from the store at `url`. Return None if the store has none yet."""
+    query = "SELECT name FROM people_keys_of"
+    if not url.startswith("sqlite:///"):
+
+        def read(connection: Connection) -> bytes | None:
+            exists = inspect(connection).has_table("people_keys_of")
+            return connection.scalar(text(query)) if exists else None
+
+        with closing(PostgresKeys(url, "the books' database")) as server:
+            return server.read(read)
+    path = folder / url.removeprefix("sqlite:///")
+    if not path.exists():
+        return None
+    with _worded(sqlite_sentence, str(path)), closing(sqlite3.connect(path, BUSY_S)) as store:
+        exists = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
+        row = store.execute(query).fetchone() if exists.fetchone() else None
+        return None if row is None else bytes(row[0])

@@ -13,6 +13,9 @@ from tallystick.network.wire.text import plain
 NAME: Final = "name:"
 """How marks begin that several people may have."""
 NUMBER_MARK: Final = "number:"
+ACCOUNT: Final = "account:"
+USER: Final = "user:"
+"""Prefix of the mark of a user of the books service: the subject of their token."""
 ANYBODY: Final = "anybody:"
 """Stands for whoever may be named in a copy that can be made again, such as a report. Its key goes with every erasure."""
 HEAD_OFFICE: Final = "X" * 3
@@ -49,7 +52,7 @@ def folded(text: str) -> str:
 
 def marks_typed(text: str) -> list[str]:
     """The marks that somebody may mean who types this: an account of the ledger, an IBAN, `BIC/number`, and always a name."""
-    found = [name_mark(text)]
+    found = [name_mark(text), USER + text.strip().removeprefix("token:")]
     pressed = _pressed(text)
     bank, slash, number = text.partition("/")
     if re.fullmatch(r"(0X)?[0-9A-F]{40}", pressed):

@@ -30,11 +30,12 @@ from sqlalchemy import (
 from tallystick.network.wire.faults import Refused, invariant
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reasons import RejectReason
+from tallystick.node.people.authors import reveal
 from tallystick.node.people.marks import account_mark, iban_mark, name_mark, number_mark
 from tallystick.node.people.payees_named import Payee, bank_mark
 from tallystick.node.people.persons import batched
-from tallystick.node.people.store import NUMBER, STORE, link
-from tallystick.node.people.vault import Vault
+from tallystick.node.people.store import NUMBER, STORE, link, relink
+from tallystick.node.people.vault import PersonId, Vault
 
 KIND: Final = "payee"
 """Of the links that say whom an entry is about."""
@@ -273,6 +274,17 @@ def entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[
     ]
 
 
+def move(connection: Connection, vault: Vault, entry: Entry, person: PersonId) -> None:
+    """Re-encrypt an entry for another person, who then owns it."""
+    row = connection.execute(select(PAYEES).where(PAYEES.c.id == entry.id)).one()
+    if row.person != person:
+        sealed = vault.seal([person], _PAYEE.encode(entry.payee), _purpose(row.owner, row.id))
+        connection.execute(
+            update(PAYEES).where(PAYEES.c.id == entry.id).values(person=person, sealed=sealed)
+        )
+        relink(connection, KIND, entry.id, [person])
+
+
 class _Sealed(msgspec.Struct, array_like=True, frozen=True):
     """What is sealed of a payee."""
 
@@ -310,8 +322,16 @@ def _opened(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     opened = vault.open_many(
         ([row.person], row.sealed, _purpose(row.owner, row.id)) for row in rows
     )
+    name = reveal(vault, {each for row in rows for each in (row.author, row.ended_by or "")})
     return [
-        Entry(row.id, _PAYEE.decode(data), row.author, row.added_ms, row.ended_by, row.ended_ms)
+        Entry(
+            row.id,
+            _PAYEE.decode(data),
+            name[row.author],
+            row.added_ms,
+            row.ended_by and name[row.ended_by],
+            row.ended_ms,
+        )
         for row, data in zip(rows, opened, strict=True)
         if data is not None
     ]

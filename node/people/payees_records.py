@@ -5,9 +5,10 @@ from typing import Final
 
 from sqlalchemy import Connection, delete, select
 
-from tallystick.node.people.payees import KIND, PAYEE_MARKS, PAYEES, entries, mark
+from tallystick.node.people.marks import account_mark, iban_mark, number_mark
+from tallystick.node.people.payees import KIND, PAYEE_MARKS, PAYEES, entries, find, mark
 from tallystick.node.people.persons import batched
-from tallystick.node.people.records import After, Kind, Record, Somebody
+from tallystick.node.people.records import SAMPLE, After, Kind, Record, Somebody
 from tallystick.node.people.store import linked, unlink
 from tallystick.node.people.vault import Vault
 
@@ -28,6 +29,13 @@ def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator
             "written by": entry.author,
             "ended by": entry.ended_by or "",
         }
+        if entry.ended_ms is not None:  # a corrected entry may name another person's account
+            marks = {
+                "account": account_mark(payee.account),
+                "iban": iban_mark(payee.iban),
+                "number": number_mark(payee.bic, payee.number),
+            }
+            says |= {field: "" for field, each in marks.items() if each not in somebody.marks}
         yield Record(entry.added_ms, {name: text for name, text in says.items() if text})
 
 
@@ -56,4 +64,16 @@ def _renew(connection: Connection, vault: Vault, after: After | None) -> After |
     return (rows[-1].id,)
 
 
-PAYEE_RECORDS: Final = Kind("payees", _about, _erase, _renew)
+def _is_stale(connection: Connection, vault: Vault) -> bool:
+    for order in (PAYEES.c.id, PAYEES.c.id.desc()):
+        rows = connection.execute(select(PAYEES.c.id, PAYEES.c.owner).order_by(order).limit(SAMPLE))
+        owners = {row.id: row.owner for row in rows}
+        for entry in entries(connection, vault, list(owners)):
+            sought = entry.payee.marks[-2]  # the most specific one besides the ledger account
+            found = find(connection, vault, owners[entry.id], [sought], ended=True)
+            if entry not in found.get(sought, ()):
+                return True
+    return False
+
+
+PAYEE_RECORDS: Final = Kind("payees", _about, _erase, _renew, is_stale=_is_stale)

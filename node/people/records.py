@@ -6,11 +6,14 @@ no account finds them by `store.link` and `store.linked`.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
 from tallystick.node.people.vault import PersonId, Vault
+
+SAMPLE: Final = 20
+"""Rows at each end of a table that `Kind.is_stale` checks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,15 @@ class Record:
     """Field → text, as he gets it."""
 
 
+@dataclass(frozen=True, slots=True)
+class Separation:
+    """A group of ids that is about to be split into several people."""
+
+    ids: frozenset[PersonId]
+    owners: Mapping[str, PersonId]
+    """The id of each of the group's unique marks."""
+
+
 After: TypeAlias = tuple[bytes | int | str, ...]
 """The key of the row that was done last."""
 
@@ -56,3 +68,10 @@ class Kind:
     renew: Callable[[Connection, Vault, After | None], After | None] | None = None
     """Write the newest tokens (`Vault.tokens`) beside the next 1,000 rows or so, and return where to go on; None at the end. For a kind whose
     table has no tokens: None."""
+    shared: Callable[[Connection, Vault, Somebody, Somebody], int] | None = None
+    """Count the records that erasing the first person would take from the second. Not needed for
+    records that are linked (`store.link`) to everyone they concern."""
+    reassign: Callable[[Connection, Vault, Separation], None] | None = None
+    """Re-encrypt each record of a group under the id of the mark that the record names."""
+    is_stale: Callable[[Connection, Vault], bool] | None = None
+    """Check on a sample whether the search tokens were made with a secret that is gone."""

@@ -22,6 +22,7 @@ from sqlalchemy import (
     select,
 )
 
+from tallystick.node.people.persons import batched
 from tallystick.node.people.vault import PersonId, Vault
 
 STORE: Final = MetaData()
@@ -29,7 +30,11 @@ STORE: Final = MetaData()
 NUMBER: Final = BigInteger().with_variant(Integer, "sqlite")
 
 KEYS_OF: Final = Table("people_keys_of", STORE, Column("name", LargeBinary, primary_key=True))
-"""One row: the key database that opens what is sealed here."""
+"""One row: the store secret, which pairs the store with its key database (`mark_cipher`)."""
+
+ERASED: Final = Table("people_erased", STORE, Column("person", LargeBinary, primary_key=True))
+"""The ids whose records were deleted from this store. It is compared with the erasure log of the
+key database to detect that only one of the two was restored."""
 
 LINKS: Final = Table(
     "people_links",
@@ -78,6 +83,39 @@ def linked(connection: Connection, kind: str, people: Sequence[PersonId]) -> lis
     return list(connection.execute(wanted.distinct()).scalars())
 
 
-def forget_links(connection: Connection, people: Sequence[PersonId]) -> None:
-    """Forget which records were about these people: they have been erased."""
-    connection.execute(delete(LINKS).where(LINKS.c.person.in_(people)))
+def relink(connection: Connection, kind: str, record: bytes, people: Iterable[PersonId]) -> None:
+    """Replace the people whom a record is about."""
+    unlink(connection, kind, [record])
+    link(connection, kind, ((person, record) for person in people))
+
+
+def count_shared(
+    connection: Connection, people: Sequence[PersonId], others: Iterable[PersonId]
+) -> int:
+    """Count the linked records, of all kinds, that are about both `people` and any of `others`."""
+    own, other = LINKS.alias("own"), LINKS.alias("other")
+    pairs = (
+        select(own.c.kind, own.c.record)
+        .join(other, (other.c.kind == own.c.kind) & (other.c.record == own.c.record))
+        .where(own.c.person.in_(people))
+    )
+    return len(
+        {
+            (row.kind, row.record)
+            for some in batched(others)
+            for row in connection.execute(pairs.where(other.c.person.in_(some)))
+        }
+    )
+
+
+def log_erased(connection: Connection, people: Iterable[PersonId]) -> None:
+    """Delete the links of these ids and record that their records were erased."""
+    for some in batched(set(people)):
+        connection.execute(delete(LINKS).where(LINKS.c.person.in_(some)))
+        connection.execute(delete(ERASED).where(ERASED.c.person.in_(some)))
+        connection.execute(insert(ERASED), [{"person": person} for person in some])
+
+
+def erased(connection: Connection) -> set[PersonId]:
+    """Return the ids whose records were erased from this store."""
+    return set(connection.scalars(select(ERASED.c.person)))

@@ -11,7 +11,8 @@ erased (`records`).
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from hashlib import blake2b
 from os import urandom
 from pathlib import Path
@@ -21,22 +22,29 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.network.wire.faults import OperationalError, invariant
 from tallystick.node.people import persons
-from tallystick.node.people.keys import Keys, missing, open_keys
+from tallystick.node.people.key_upgrade import missing, pair
+from tallystick.node.people.keys import Keys, open_keys, store_secret
 from tallystick.node.people.keys_place import Settings, keys_url
-from tallystick.node.people.marks import NAME, marks_typed, name_mark, number_typed
-from tallystick.node.people.persons import BOOK, HOLDS, KEY_BYTES, SECRETS
+from tallystick.node.people.mark_cipher import MarkCipher
+from tallystick.node.people.marks import NAME, USER, marks_typed, name_mark, number_typed
+from tallystick.node.people.persons import (
+    ERASURES,
+    HOLDS,
+    KEY_BYTES,
+    SCRUBS_DUE,
+    SECRETS,
+    STORES,
+)
 
 PersonId = NewType("PersonId", bytes)
 """16 random bytes that stand for somebody and mean nothing."""
 Sealing = tuple[Sequence[PersonId], bytes, str]
 """Who is concerned, what to seal or open, and its purpose."""
 
-FORMAT: Final = 1
-"""Of the key database."""
 REMEMBERED_S: Final = 5.0
 """How long a process remembers keys: so long after an erasure another one may still open what it has read."""
 REMEMBERED_MAX: Final = 5_000
@@ -55,7 +63,9 @@ class Erased(OperationalError):
 
 def open_vault(config: Settings, source: Path) -> "Vault":
     """The vault of a bank's store, as its books are configured in the file `source`. The first start of the books makes its keys."""
-    return Vault(open_keys(keys_url(config), source.parent.resolve()))
+    folder = source.parent.resolve()
+    read_secret = partial(store_secret, config.database, folder)
+    return Vault(open_keys(keys_url(config), folder), read_secret=read_secret)
 
 
 class _Remembered:
@@ -66,46 +76,65 @@ class _Remembered:
         self.keys: dict[bytes, bytes] = {}
         self.ciphers: dict[tuple[bytes, ...], AESGCMSIV] = {}
         self.secrets: tuple[bytes, ...] = ()
+        self.users: dict[bytes, str] = {}
 
 
 class Vault:
     """Safe for several threads and several processes."""
 
-    def __init__(self, keys: Keys, clock_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        keys: Keys,
+        clock_s: Callable[[], float] = time.monotonic,
+        read_secret: Callable[[], bytes | None] = lambda: None,
+    ) -> None:
+        """`read_secret` fetches the store secret if it is needed before `begin` was called."""
         self.keys = keys
         self._clock_s = clock_s
+        self._read_secret = read_secret
+        self._mark_cipher: MarkCipher | None = None
         self._remembered: _Remembered | None = None
         self._forgetting: threading.Timer | None = None
 
-    def begin(self, name: bytes | None = None) -> bytes:
-        """Make the key database unless it is there, and return its name. `name`: that of the one which has to be there; `OperationalError`
-        if it is not."""
-        if name is not None and not self.keys.exists():
+    def begin(self, secret: bytes | None = None) -> bytes:
+        """Create or migrate the key database, and return the store secret.
+
+        Args:
+            secret: The secret that the store holds, or None for a new store.
+
+        Raises:
+            OperationalError: The keys of that store are not in this key database.
+        """
+        if secret is not None and not self.keys.exists():
             raise OperationalError(missing(self.keys.where))
         self.keys.make()
+        paired = self.keys.write(lambda connection: pair(connection, secret, self.keys.where))
+        self._mark_cipher = MarkCipher(paired)
+        return paired
 
-        def named(connection: Connection) -> bytes:
-            row = connection.execute(select(BOOK)).one_or_none()
-            if row is None and name is None:
-                new = urandom(persons.ID_BYTES)
-                connection.execute(insert(BOOK), {"name": new, "format": FORMAT})
-                connection.execute(insert(SECRETS), {"number": 1, "secret": urandom(KEY_BYTES)})
-                return new
-            if row is None:
-                raise OperationalError(missing(self.keys.where))
-            if row.format > FORMAT:
+    @property
+    def mark_cipher(self) -> MarkCipher:
+        """The cipher of the identifiers. Do not first access it inside a key transaction."""
+        if self._mark_cipher is None:
+            unsaved = select(STORES.c.secret).where(STORES.c.secret.is_not(None))
+            secret = self._read_secret() or self.keys.read(lambda keys: keys.scalar(unsaved))
+            if secret is None:
                 raise OperationalError(
-                    f"the keys of people ({self.keys.where}) are of a newer release: start that one"
+                    f"the key database at {self.keys.where} cannot be used without its store;"
+                    " restore the store with `tallystick books restore`"
                 )
-            return bytes(row.name)
+            return MarkCipher(self.begin(secret))
+        return self._mark_cipher
 
-        found = self.keys.write(named)
-        if name not in (None, found):
-            raise OperationalError(
-                f"the keys of people at {self.keys.where} belong to other books: put back those that belong to these. What is sealed opens with"
-                " no other"
-            )
-        return found
+    def drop_store_secret(self) -> None:
+        """Remove the store secret from the key database. The store must have saved it durably."""
+        own = STORES.c.fingerprint == self.mark_cipher.fingerprint, STORES.c.secret.is_not(None)
+
+        def drop(connection: Connection) -> None:
+            if connection.execute(update(STORES).where(*own).values(secret=None)).rowcount:
+                persons.request_scrub(connection)
+
+        self.keys.write(drop)
 
     def person(self, *marks: str) -> PersonId:
         """Who has one of these marks; a new person if nobody has. All marks are then his. Names alone join nobody: see `persons`."""
@@ -113,10 +142,11 @@ class Vault:
 
     def persons(self, each: Sequence[Sequence[str]]) -> list[PersonId]:
         """`person` for many sets of marks at once."""
-        found = self.keys.read(lambda connection: persons.known(connection, each))
+        cipher = self.mark_cipher
+        found = self.keys.read(lambda connection: persons.known(connection, cipher, each))
         new = [marks for marks, person in zip(each, found, strict=True) if person is None]
         noted = iter(
-            self.keys.write(lambda connection: persons.note(connection, new)) if new else ()
+            self.keys.write(lambda connection: persons.note(connection, cipher, new)) if new else ()
         )
         return [PersonId(next(noted) if person is None else person) for person in found]
 
@@ -135,54 +165,106 @@ class Vault:
 
     def found(self, mark: str) -> list[PersonId]:
         """Everybody who has this mark."""
+        cipher = self.mark_cipher
         return [
             PersonId(each)
-            for each in self.keys.read(lambda connection: persons.found(connection, mark))
+            for each in self.keys.read(lambda connection: persons.found(connection, cipher, mark))
         ]
 
     def meant(self, text: str) -> list[PersonId]:
         """Everybody whom somebody may mean who types this: a name, an IBAN, an account of the ledger, or an account number with or without its
         bank (`BIC/number`). `name:Erika Mustermann` means only the one of whom nothing but this name is known."""
+        cipher = self.mark_cipher
 
         def read(connection: Connection) -> list[PersonId]:
             if text.startswith(NAME):
-                alone = persons.known(connection, [[name_mark(text.removeprefix(NAME))]])
+                alone = persons.known(connection, cipher, [[name_mark(text.removeprefix(NAME))]])
                 return [PersonId(each) for each in alone if each is not None]
-            typed = marks_typed(text)
-            number = number_typed(text)
-            typed += persons.numbers(connection, number) if number else []
-            each = {one for mark in typed for one in persons.found(connection, mark)}
+            typed = [text] if text.startswith(USER) else marks_typed(text)
+            each = {one for mark in typed for one in persons.found(connection, cipher, mark)}
+            if number := number_typed(text):
+                each.update(persons.with_number(connection, cipher, number))
             return sorted(map(PersonId, each))
 
         return self.keys.read(read)
 
     def same(self, person: PersonId) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
-        """All ids that stand for this person, and all his marks. Nothing for somebody who has been erased."""
+        """Return all ids and all marks of a person; both are empty after an erasure."""
+        cipher = self.mark_cipher
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
             ids = persons.ids_of(connection, person)
-            return tuple(map(PersonId, ids)), tuple(persons.marks_of(connection, ids))
+            return tuple(map(PersonId, ids)), tuple(persons.marks_of(connection, cipher, ids))
 
         return self.keys.read(read)
 
+    def users(self, people: Collection[PersonId]) -> dict[bytes, str]:
+        """Return the token subject of each of these users who has not been erased."""
+        remembered = self._fresh().users
+        found: dict[bytes, str] = {id_: remembered[id_] for id_ in people if id_ in remembered}
+        if wanted := [id_ for id_ in people if id_ not in found]:
+            cipher = self.mark_cipher
+            marks = self.keys.read(lambda keys: persons.marks_by_id(keys, cipher, wanted))
+            found |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
+            if len(remembered) < REMEMBERED_MAX:
+                remembered.update(found)
+        return found
+
     def hold(self, person: PersonId, reason: str, now_ms: int) -> None:
-        """Keep somebody from being erased, for a reason; an empty one ends that."""
-        self.keys.write(lambda connection: persons.hold(connection, person, reason, now_ms))
+        """Place a legal hold on a person, or release it if `reason` is empty."""
+        cipher = self.mark_cipher
+        self.keys.write(lambda connection: persons.hold(connection, cipher, person, reason, now_ms))
 
     def held(self, person: PersonId) -> tuple[str, int] | None:
-        """Why, and since when (ms), somebody may not be erased."""
+        """Return the reason and start time (ms) of a person's legal hold, if there is one."""
         ids, _ = self.same(person)
-        wanted = select(HOLDS.c.reason, HOLDS.c.since_ms).where(HOLDS.c.person.in_(ids))
+        wanted = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
         row = self.keys.read(lambda connection: connection.execute(wanted).first())
-        return None if row is None else (row.reason, row.since_ms)
+        return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
+
+    def all_held(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+        """Return the ids and the marks of everyone who is under a legal hold."""
+        cipher, people = self.mark_cipher, persons.PEOPLE.c
+        own = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
+        groups = select(people.one).where(people.id.in_(own)).correlate(None)
+
+        def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+            ids = tuple(connection.scalars(select(people.id).where(people.one.in_(groups))))
+            return ids, tuple(persons.marks_of(connection, cipher, ids))
+
+        return self.keys.read(read)
 
     def erase(self, person: PersonId) -> int:
-        """Destroy all keys of somebody, and his marks. What they have sealed never opens again, in no copy of the store. The number of keys."""
-        ids, _ = self.same(person)
-        destroyed = self.keys.write(lambda connection: persons.erase(connection, ids))
-        self.keys.scrub()
+        """Destroy all keys and marks of a person, and scrub. Return the number of keys."""
+        destroyed = self.destroy(self.same(person)[0])
+        self.scrub()
+        return destroyed
+
+    def destroy(self, ids: Sequence[PersonId]) -> int:
+        """Log and destroy exactly these ids. Return the number of keys; `scrub` must follow."""
+        cipher = self.mark_cipher
+        destroyed = self.keys.write(lambda connection: persons.erase(connection, cipher, ids))
         self.forget()
         return destroyed
+
+    def erased(self) -> dict[PersonId, tuple[str, ...]]:
+        """Return the erasure log: each erased id with the marks of its ledger accounts."""
+        cipher = self.mark_cipher
+        own = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
+        rows = self.keys.read(lambda connection: connection.execute(own).all())
+        return {row.person: tuple(cipher.decrypt(row.sealed).split()) for row in rows}
+
+    def scrub(self) -> None:
+        """Remove the remains of deleted keys from the database's files, if there are any.
+
+        Raises:
+            OperationalError: The remains could not be removed. The scrub stays due.
+        """
+        due = self.keys.read(lambda connection: connection.scalars(select(SCRUBS_DUE)).all())
+        if due:
+            self.keys.scrub()
+            done = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
+            self.keys.write(lambda connection: connection.execute(done))
 
     def seal(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
         """`data`, for whoever has the keys of all these people. `purpose` says what it is, and opens it again: sealed bytes that were moved to
@@ -213,6 +295,15 @@ class Vault:
             None if cipher is None else _opened(cipher, sealed, purpose)
             for cipher, (_, sealed, purpose) in zip(ciphers, each, strict=True)
         ]
+
+    def reseal(
+        self, old: Sequence[PersonId], new: Sequence[PersonId], sealed: bytes, purpose: str
+    ) -> bytes:
+        """Re-encrypt sealed bytes for other people. Raises `Erased` if anyone was erased."""
+        data = self.open(old, sealed, purpose)
+        if data is None:
+            raise Erased("a person whom this record is about has just been erased")
+        return self.seal(new, data, purpose)
 
     def tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
         """By what equal texts are found without being readable. Write the first beside a row, and look for all of them: while secrets change,

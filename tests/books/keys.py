@@ -2,6 +2,10 @@
 
 from pathlib import Path
 
+from sqlalchemy import insert, text
+
+from tallystick.node.people import persons
+from tallystick.node.people.key_upgrade import ALL_TABLES
 from tallystick.node.people.keys import open_keys
 from tallystick.node.people.vault import Vault
 
@@ -11,3 +15,36 @@ def new_vault(folder: Path) -> Vault:
     vault = Vault(open_keys("sqlite:///people-keys.sqlite", folder))
     vault.begin()
     return vault
+
+
+def write_format_1(keys, secret: bytes, people, marks, names=(), holds=()) -> None:
+    """Create a key database with the tables of release 72ae21c. Rows are given as tuples."""
+    tables = {
+        "key_database": ("name BYTEA PRIMARY KEY, format INTEGER NOT NULL", [(secret, 1)]),
+        "people": ("id BYTEA PRIMARY KEY, one BYTEA NOT NULL, key BYTEA NOT NULL", people),
+        "marks": ("mark VARCHAR PRIMARY KEY, person BYTEA NOT NULL", marks),
+        "names": ("mark VARCHAR, person BYTEA, PRIMARY KEY (mark, person)", names),
+        "secrets": ("number INTEGER PRIMARY KEY, secret BYTEA NOT NULL", [(1, bytes(32))]),
+        "holds": ("person BYTEA PRIMARY KEY, reason VARCHAR, since_ms BIGINT", holds),
+    }
+
+    def write(connection) -> None:
+        for table in ALL_TABLES:
+            connection.execute(text(f"DROP TABLE IF EXISTS {table.name}"))
+        for name, (columns, rows) in tables.items():
+            connection.execute(text(f"CREATE TABLE {name} ({columns})"))
+            for row in rows:
+                values = {f"v{at}": value for at, value in enumerate(row)}
+                connection.execute(
+                    text(f"INSERT INTO {name} VALUES (:{', :'.join(values)})"), values
+                )
+
+    keys.make()
+    keys.write(write)
+
+
+def share_one_key(vault: Vault, *marks: str) -> None:
+    """Give these marks a single id and key, as format 1 did for the marks of one person."""
+    first, cipher = vault.person(marks[0]), vault.mark_cipher
+    rows = [persons.mark_row(cipher, mark, first) for mark in marks[1:]]
+    vault.keys.write(lambda connection: connection.execute(insert(persons.MARKS), rows))

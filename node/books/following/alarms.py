@@ -16,6 +16,8 @@ class AlarmKind(StrEnum):
     """The members have certified two blocks at one height. The books stand still."""
     HISTORY_GONE = "history-gone"
     """No node has the blocks that the books need next."""
+    PEOPLE_KEYS = "people-keys"
+    """The store and the key database do not match (see `reconciliation`)."""
 
 
 def raise_alarm(

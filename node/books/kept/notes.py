@@ -5,13 +5,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, Row, insert, select
+from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
 
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.kept.sealing import holders, note_purpose, people_in, written
 from tallystick.node.books.kept.tables import NOTE_MAX, NOTES
 from tallystick.node.books.seeing import Viewer
+from tallystick.node.people.authors import conceal_principal, is_concealed, reveal
 from tallystick.node.people.vault import Vault
 
 SHOWN_MAX: Final = 200
@@ -44,13 +45,14 @@ def write(
         raise Refused(
             RejectReason.BAD_FIELD, f"a note has 1 to {NOTE_MAX:,} characters, none of them NUL"
         )
-    people = holders(vault, [account])
+    owner, people = _house(viewer), holders(vault, [account])
+    author = conceal_principal(vault, viewer.name)
     row = {
-        "owner": _house(viewer),
+        "owner": owner,
         "account": account,
         "id": id_,
         "people": written(people),
-        "sealed": vault.seal(people, _SAID.encode((text, viewer.name)), note_purpose(account, id_)),
+        "sealed": vault.seal(people, _SAID.encode((text, author)), note_purpose(account, id_)),
         "written_ms": now_ms,
     }
     connection.execute(insert(NOTES), row)
@@ -73,15 +75,37 @@ def beside(
 
 def read(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
     """What these rows say, but for those about somebody who has been erased."""
+    stored = [note for _, note in opened(vault, rows)]
+    name = reveal(vault, {note.author for note in stored})
+    return [Note(note.text, name[note.author], note.written_ms) for note in stored]
+
+
+def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]]:
+    """Return each row that opens with its note, whose author is still a pseudonym."""
     rows = list(rows)
-    opened = vault.open_many(
+    contents = vault.open_many(
         (people_in(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
     )
     return [
-        Note(*_READ.decode(said), row.written_ms)
-        for row, said in zip(rows, opened, strict=True)
+        (row, Note(*_READ.decode(said), row.written_ms))
+        for row, said in zip(rows, contents, strict=True)
         if said is not None
     ]
+
+
+def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
+    """Replace the authors that earlier releases stored by name with pseudonyms."""
+    in_order = select(NOTES).order_by(NOTES.c.number)
+    oldest = opened(vault, connection.execute(in_order.limit(SHOWN_MAX)))
+    if all(is_concealed(note.author) for _, note in oldest):
+        return
+    for row, note in opened(vault, connection.execute(in_order)):
+        if not is_concealed(note.author):
+            said = _SAID.encode((note.text, conceal_principal(vault, note.author)))
+            sealed = vault.seal(people_in(row.people), said, note_purpose(row.account, row.id))
+            connection.execute(
+                update(NOTES).where(NOTES.c.number == row.number).values(sealed=sealed)
+            )
 
 
 def _house(viewer: Viewer) -> int | None:

@@ -1,29 +1,27 @@
-"""The commands `tallystick people show`, `export` and `erase`: what a data protection officer does when somebody asks."""
+"""The `tallystick people` commands, with which a data protection officer handles requests."""
 
-import asyncio
 import json
 import re
 import shlex
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from tallystick.network.durable import check_writable, write_output
-from tallystick.network.wire.faults import OperationalError, Refused
+from tallystick.network.wire.faults import OperationalError
 from tallystick.node.cli.books import Config, Json, books_need
-from tallystick.node.cli.output import fail, say, words_of
+from tallystick.node.cli.output import say
+from tallystick.node.cli.people.session import CommandError, erased_ids, run_with_books
 
 if TYPE_CHECKING:
     from tallystick.node.books.config import BooksConfig
     from tallystick.node.books.snapshot import Books
     from tallystick.node.people.vault import PersonId
-
-T = TypeVar("T")
 
 people_app = typer.Typer(
     no_args_is_help=True,
@@ -33,7 +31,7 @@ people_app = typer.Typer(
 Person = Annotated[
     str,
     typer.Argument(
-        help="A name, an IBAN, an account of the ledger, or an account number (BIC/number)."
+        help="A name, an IBAN, a ledger account, an account number (BIC/number), or user:SUBJECT."
     ),
 ]
 
@@ -55,12 +53,12 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
     from tallystick.node.cli.people.showing import document_of, lines_of
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
-        known = await known_about(books, KINDS, _one(books, person))
+        known = await known_about(books, KINDS, await _one(books, person))
         today = datetime.now(UTC).date()
         document = document_of(known, settings.keep_years, today)
         say(as_json, document, *lines_of(known, settings.keep_years, today))
 
-    _run(config, as_json, work)
+    run_with_books(config, as_json, work)
 
 
 @people_app.command("export")
@@ -77,7 +75,7 @@ def export(
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        known = await known_about(books, KINDS, _one(books, person))
+        known = await known_about(books, KINDS, await _one(books, person))
         document = document_of(known, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
             lines = await payments_of(books, bytes.fromhex(account["account"]))
@@ -91,7 +89,7 @@ def export(
             f"{output}: {len(content):,} bytes. Only you may read it; delete it once he has it",
         )
 
-    _run(config, as_json, work)
+    run_with_books(config, as_json, work)
 
 
 @people_app.command("erase")
@@ -126,7 +124,7 @@ def erase(
         raise typer.BadParameter("say one of --certificate FILE, --hold REASON and --free-hold")
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
-        found = _one(books, person)
+        found = await _one(books, person)
         if certificate is None:
             books.keys.hold(found, hold, time.time_ns() // 1_000_000)
             said = f"he may not be erased: {hold}" if hold else "no legal hold keeps him any more"
@@ -134,7 +132,77 @@ def erase(
             return
         await _erase(books, settings, found, certificate, request, yes, as_json)
 
-    _run(config, as_json, work)
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("separate")
+def separate(
+    identifiers: Annotated[
+        list[str],
+        typer.Argument(help="The IBANs, accounts or numbers that belong to the other person."),
+    ],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Split identifiers off a person to whom they were attributed by mistake.
+
+    Together they become a person of their own, with the records that name them.
+    """
+    from tallystick.node.books import separation
+    from tallystick.node.cli.people.kinds import KINDS
+    from tallystick.node.people.marks import NAME, marks_typed
+
+    async def work(books: "Books", _: "BooksConfig") -> None:
+        people = {await _one(books, each) for each in identifiers}
+        ids, marks = books.keys.same(min(people))
+        unique = {mark for mark in marks if not mark.startswith(NAME)}
+        leaving = [unique.intersection(marks_typed(each)) for each in identifiers]
+        if not all(leaving):
+            raise CommandError(
+                "BAD_FIELD", "name IBANs, ledger accounts or BIC/numbers of one person, not names"
+            )
+        await separation.separate(books, KINDS, ids[0], set().union(*leaving))
+        sides = min(unique.difference(*leaving)), min(leaving[0])
+        kept, split = (list(books.keys.same(books.keys.person(each))[1]) for each in sides)
+        lines = f"one person: {', '.join(kept)}", f"the other: {', '.join(split)}"
+        say(as_json, {"remaining": kept, "separated": split}, *lines)
+
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("repair")
+def repair(
+    config: Config,
+    certificates: Annotated[
+        list[Path] | None,
+        typer.Option("--certificate", help="Also repeat the erasure of this certificate."),
+    ] = None,
+    discard_unreadable: Annotated[
+        bool,
+        typer.Option("--discard-unreadable", help="Delete the records whose keys are missing."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Reconcile the store with the key database: complete erasures and rebuild the search index.
+
+    The services may keep running.
+    """
+    from tallystick.node.books import reconciliation
+    from tallystick.node.cli.people.kinds import KINDS
+
+    async def work(books: "Books", settings: "BooksConfig") -> None:
+        reconciliation.log_erasures(books.keys, erased_ids(certificates or ()))
+        done = await reconciliation.repair(books, KINDS, discard_unreadable=discard_unreadable)
+        if done.remaining:
+            raise CommandError("REPAIR_INCOMPLETE", *done.remaining)
+        say(
+            as_json,
+            {"records": done.records, "keys": done.keys},
+            f"The store and the key database match. Records deleted: {done.records:,}."
+            f" Keys destroyed: {done.keys:,}.",
+        )
+
+    run_with_books(config, as_json, work)
 
 
 async def _erase(
@@ -156,7 +224,7 @@ async def _erase(
     known = await forgetting.known_about(books, KINDS, person)
     now = datetime.now(UTC)
     if why_not := known.obstacles(settings.keep_years, now.date()):
-        fail(as_json, *(f"he may not be erased: {each}" for each in why_not))
+        raise CommandError("MAY_NOT_ERASE", *(f"he may not be erased: {each}" for each in why_not))
     _check_request(request, known.somebody.marks)
     signing = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
@@ -165,11 +233,19 @@ async def _erase(
     if not yes:
         typer.echo("\n".join(lines_of(known, settings.keep_years, now.date())), err=True)
         typer.confirm("Erase him for good?", abort=True, err=True)
-    keys, gone = await forgetting.erase(books, KINDS, known.somebody)
+    incomplete = None
+    try:
+        keys, gone = await forgetting.erase(books, KINDS, known.somebody)
+    except forgetting.ScrubFailed as error:  # the person is gone, so only this run can certify it
+        keys, gone, incomplete = error.keys, error.records, error
     erased_at = datetime.now(UTC).isoformat(timespec="seconds")
-    content = signed(replace(erased, erased_at=erased_at, keys=keys, records=gone), *signing)
+    ids = [each.hex() for each in known.somebody.ids]
+    erased = replace(erased, erased_at=erased_at, keys=keys, records=gone, key_ids=ids)
+    content = signed(erased, *signing)
     namesakes = _namesakes(books, known.somebody.marks)
     write_output(file, content, replace=False)
+    if incomplete is not None:
+        raise CommandError("ERASURE_INCOMPLETE", str(incomplete), f"the certificate is {file}")
     document: dict[str, object] = {
         "certificate": str(file),
         "records": gone,
@@ -213,41 +289,21 @@ def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
     return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
 
 
-def _one(books: "Books", text: str) -> "PersonId":
-    """The only person who may be meant."""
+async def _one(books: "Books", text: str) -> "PersonId":
+    """Return the only person whom `text` identifies, after applying directory corrections."""
+    from tallystick.node.books.separation import apply_corrections
+    from tallystick.node.cli.people.kinds import KINDS
     from tallystick.node.cli.people.showing import several
 
+    for each in books.keys.meant(text):
+        await apply_corrections(books, KINDS, each)
     found = books.keys.meant(text)
     if not found:
-        raise OperationalError(
-            f"nobody is known as {text!r}: type a name whole, or an IBAN, an account or BIC/number"
+        raise CommandError(
+            "NOT_FOUND",
+            f"nobody is known as {text!r}: type a name whole, or an IBAN, an account or BIC/number",
         )
     if len(found) > 1:
-        raise OperationalError(several([books.keys.same(each)[1] for each in found], text))
+        marks = [books.keys.same(each)[1] for each in found]
+        raise CommandError("AMBIGUOUS", several(marks, text))
     return found[0]
-
-
-def _run(config: Path, as_json: bool, work: "Callable[[Books, BooksConfig], Awaitable[T]]") -> "T":
-    from tallystick.node.books.config import load_config
-    from tallystick.node.books.running import open_books
-    from tallystick.node.books.snapshot import Books
-    from tallystick.node.people.vault import open_vault
-    from tallystick.wallet.errors import BadFile
-    from tallystick.wallet.network_file import NetworkFile
-
-    async def run() -> T:
-        settings = load_config(config)
-        genesis = NetworkFile.load(settings.network).genesis
-        database, vault = open_books(settings, config), open_vault(settings, config)
-        try:
-            return await work(Books(database, genesis, vault=vault), settings)
-        finally:
-            await database.close()
-            vault.close()
-
-    try:
-        return asyncio.run(run())
-    except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, words_of(error))
-    except Refused as refused:
-        fail(as_json, refused.detail)

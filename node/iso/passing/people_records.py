@@ -3,13 +3,15 @@
 from collections.abc import Iterator
 from typing import Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, update
 
 from tallystick.node.iso.passing import store
 from tallystick.node.iso.passing.envelope import Notice
-from tallystick.node.iso.passing.store import KIND, Side
-from tallystick.node.people.records import Kind, Record, Somebody
-from tallystick.node.people.store import linked
+from tallystick.node.iso.passing.store import KIND, PURPOSE, Side
+from tallystick.node.iso.passing.tables import PASSED
+from tallystick.node.iso.reassignment import new_people
+from tallystick.node.people.records import Kind, Record, Separation, Somebody
+from tallystick.node.people.store import linked, relink
 from tallystick.node.people.vault import Vault
 
 
@@ -37,4 +39,23 @@ def _erase(connection: Connection, somebody: Somebody) -> int:
     return len(keys)
 
 
-PASSED_RECORDS: Final = Kind("messages between banks", _about, _erase)
+def _reassign(connection: Connection, vault: Vault, separation: Separation) -> None:
+    keys = [store.key_from(raw) for raw in linked(connection, KIND, list(separation.ids))]
+    rows = store.found(connection, keys)
+    messages = store.unsealed(vault, list(rows.values()))
+    documents = {
+        key: (row.people, message.document)
+        for (key, row), message in zip(rows.items(), messages, strict=True)
+        if message is not None
+    }
+    for key, new in new_people(separation, documents).items():
+        sealed = vault.reseal(rows[key].people, new, rows[key].sealed, PURPOSE)
+        connection.execute(
+            update(PASSED)
+            .where(PASSED.c.key == key.raw)
+            .values(people=b"".join(new), sealed=sealed)
+        )
+        relink(connection, KIND, key.raw, new)
+
+
+PASSED_RECORDS: Final = Kind("messages between banks", _about, _erase, reassign=_reassign)

@@ -64,6 +64,7 @@ HEALTHY = {
     'tallystick_books_open_alarms{kind="balance"}': "0",
     'tallystick_books_open_alarms{kind="two-blocks"}': "0",
     'tallystick_books_open_alarms{kind="history-gone"}': "0",
+    'tallystick_books_open_alarms{kind="people-keys"}': "0",
     'tallystick_expires_seconds{kind="token",name="books"}': "300000000",
 }
 """Series → its value in each minute. Time begins at 0 here, so what expires does so in ten years."""
@@ -107,6 +108,7 @@ WRONG = {
     "BooksDiffer": ('tallystick_books_open_alarms{kind="balance"}', "2"),
     "TwoBlocks": ('tallystick_books_open_alarms{kind="two-blocks"}', "1"),
     "HistoryGone": ('tallystick_books_open_alarms{kind="history-gone"}', "1"),
+    "PeopleKeysMismatch": ('tallystick_books_open_alarms{kind="people-keys"}', "1"),
     "Web3DoorDown": ('up{tallystick="web3"}', "0"),
     "RelayDown": ('up{tallystick="relay"}', "0"),
     "RelayWaits": ("tallystick_relay_publishes{}", "0"),

@@ -14,19 +14,16 @@ from tallystick.node.books.database import open_database
 from tallystick.node.books.forgetting import erase, known_about
 from tallystick.node.books.kept import notes, references
 from tallystick.node.books.places import Place
-from tallystick.node.books.seeing import Viewer
-from tallystick.node.books.telling import webhooks
 from tallystick.node.cli.people.kinds import KINDS
 from tallystick.node.cli.people.showing import document_of, lines_of
-from tallystick.node.people.marks import account_mark, iban_mark, name_mark
+from tallystick.node.people.store import link
 from tallystick.node.relay.events import common_headers, message_of, source_of
 from tallystick.node.relay.next_events import Wanted as RelayWanted
 from tallystick.node.relay.source import BooksSource
-from tests.books.ledgers import ALDER, Town, filled_books
+from tests.books.customers import BANK, two_customers
 
 TOPIC = RelayWanted(None, for_bank=True)
 LATER = date(2032, 1, 1)
-BANK = Viewer("token:alder", participant=ALDER)
 
 
 class Redis:
@@ -45,30 +42,8 @@ class Redis:
 @pytest.fixture
 async def bank(database, vault):
     """Erika and Max are customers; both have paid, and she has emptied her account."""
-    town = Town()
-    erika, max_ = town.open(ALDER), town.open(ALDER)
-    town.seal(town.issues(erika, 100_00), town.issues(max_, 50_00))
-    town.seal(
-        town.pays(erika, max_, 100_00, payment_id=b"\1" * 32),
-        town.pays(max_, erika, 20_00, payment_id=b"\2" * 32),
-        town.pays(max_, town.root(ALDER), 1_00, payment_id=b"\3" * 32),
-    )
-    town.seal(town.pays(erika, max_, 20_00, payment_id=b"\4" * 32))
-    books = await filled_books(database, town, vault)
+    books, erika, max_ = await two_customers(database, vault)
     books.memory = Memory(shared=Redis())
-    names = [name_mark("Erika Mustermann"), iban_mark("DE89 3704 0044 0532 0130 00")]
-    vault.person(account_mark(erika.account), *names)
-    vault.person(account_mark(max_.account), name_mark("Max Muster"))
-    named = [
-        ((erika.account, b"\1" * 32), "Mustermann, Miete"),
-        ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),
-        ((max_.account, b"\3" * 32), "Gebühr Max"),
-    ]
-    await database.keep(references.note, vault, named, town.now_ms)
-    await database.keep(notes.write, vault, BANK, erika.account, None, "Erika rief an", 5)
-    await database.keep(notes.write, vault, BANK, max_.account, None, "Max rief an", 6)
-    app = Viewer("token:erika@example", accounts=frozenset({erika.account}))
-    await database.keep(webhooks.add, vault, app, "https://hooks.example/", None, 0, 7)
     return books, erika, max_
 
 
@@ -99,15 +74,13 @@ async def test_whoever_is_erased_is_found_nowhere_and_others_are_as_they_were(
         assert (await books.ask(payments, BANK, wanted)).lines
     await books.ask(history, BANK, erika.account, Wanted())
     tokens = vault.tokens("mustermann, miete", "reference")
-    files = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    assert {name for name in files if traces(files[name])} <= {"people-keys.sqlite", "people-keys.sqlite-journal"}  # fmt: skip
-    assert "mustermann" in traces(*files.values()), "his marks lie beside his key"
+    assert traces(*(path.read_bytes() for path in tmp_path.iterdir())) == []
 
     [person] = vault.meant("Erika Mustermann")
     known = await known_about(books, KINDS, person)
     assert known.obstacles(5, LATER) == []
     keys, gone = await erase(books, KINDS, known.somebody, wait_s=0)
-    assert (keys, gone["references"], gone["notes"], gone["webhooks"]) == (1, 2, 1, 1)
+    assert (keys, gone["references"], gone["notes"], gone["webhooks"]) == (2, 2, 1, 1)
 
     for typed in ("Erika Mustermann", "DE89 3704 0044 0532 0130 00", erika.account.hex()):
         assert vault.meant(typed) == []
@@ -192,5 +165,40 @@ async def test_an_erasure_that_was_cut_short_is_finished_by_the_next(bank, vault
         with pytest.raises(OperationalError):
             await erase(books, KINDS, somebody, wait_s=0)
     assert vault.meant("Erika Mustermann") == [person]
-    assert (await erase(books, KINDS, somebody, wait_s=0))[0] == 1
+    assert (await erase(books, KINDS, somebody, wait_s=0))[0] == 2
     assert len(vault.tokens("x", "reference")) == 1
+
+
+@pytest.mark.parametrize("messages", [0, 1])
+async def test_records_shared_with_a_person_under_a_legal_hold_block_the_erasure(
+    bank, vault, messages
+):
+    """Erika wrote one reference on a payment to Max, and he wrote one on a payment to her."""
+    books, _, _ = bank
+    [erika], [max_] = vault.meant("Erika Mustermann"), vault.meant("Max Muster")
+    await books.database.keep(link, "iso", [(erika, b"m"), (max_, b"m")] * messages)
+    somebody = (await known_about(books, KINDS, erika)).somebody
+    vault.hold(max_, "Amtsgericht, 7 C 1/26", 1)  # after the check, before the erasure
+    before = await known_about(books, KINDS, max_)
+
+    with pytest.raises(OperationalError, match=f"{2 + messages} records are shared"):
+        await erase(books, KINDS, somebody, wait_s=0)
+    assert await known_about(books, KINDS, max_) == before
+    document = document_of(await known_about(books, KINDS, erika), 5, LATER)
+    assert not document["may_be_erased"]
+    assert "Amtsgericht" not in json.dumps(document)
+
+    vault.hold(max_, "", 2)
+    await erase(books, KINDS, somebody, wait_s=0)
+    assert vault.meant("Erika Mustermann") == []
+
+
+async def test_a_hold_on_an_unrelated_person_does_not_block_but_a_late_own_hold_does(bank, vault):
+    books, _, _ = bank
+    [erika] = vault.meant("Erika Mustermann")
+    vault.hold(vault.person("iban:DE1", "account:" + "ab" * 20), "another case", 1)
+    known = await known_about(books, KINDS, erika)
+    assert known.obstacles(5, LATER) == []
+    vault.hold(erika, "her case", 2)
+    with pytest.raises(OperationalError, match="her case"):
+        await erase(books, KINDS, known.somebody, wait_s=0)

@@ -209,7 +209,7 @@ def test_whoever_is_erased_is_known_by_none_of_his_marks_any_more(vault, another
     sealed = vault.seal([erika], b"data", "m"), vault.seal([max_], b"data", "m")
     vault.hold(erika, "a court", 1)
     assert another().held(erika) == ("a court", 1)
-    assert vault.erase(vault.person("iban:DE1", "account:aa")) == 1
+    assert vault.erase(vault.person("iban:DE1", "account:aa")) == 2
     other = another()
     assert other.open([erika], sealed[0], "m") is None
     assert other.open([max_], sealed[1], "m") == b"data"

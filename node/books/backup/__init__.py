@@ -1,0 +1,1 @@
+"""Backup and restore of the store together with its key database."""

@@ -1,0 +1,37 @@
+"""Books with two customers, for the tests of erasure, separation and backup."""
+
+from tallystick.node.books.kept import notes, references
+from tallystick.node.books.seeing import Viewer
+from tallystick.node.books.telling import webhooks
+from tallystick.node.people.marks import account_mark, iban_mark, name_mark
+from tests.books.ledgers import ALDER, Town, filled_books
+
+BANK = Viewer("token:alder", participant=ALDER)
+
+
+async def two_customers(database, vault):
+    """Return the books, Erika and Max. They have paid each other, and her account is empty."""
+    town = Town()
+    erika, max_ = town.open(ALDER), town.open(ALDER)
+    town.seal(town.issues(erika, 100_00), town.issues(max_, 50_00))
+    town.seal(
+        town.pays(erika, max_, 100_00, payment_id=b"\1" * 32),
+        town.pays(max_, erika, 20_00, payment_id=b"\2" * 32),
+        town.pays(max_, town.root(ALDER), 1_00, payment_id=b"\3" * 32),
+    )
+    town.seal(town.pays(erika, max_, 20_00, payment_id=b"\4" * 32))
+    books = await filled_books(database, town, vault)
+    names = [name_mark("Erika Mustermann"), iban_mark("DE89 3704 0044 0532 0130 00")]
+    vault.person(account_mark(erika.account), *names)
+    vault.person(account_mark(max_.account), name_mark("Max Muster"))
+    named = [
+        ((erika.account, b"\1" * 32), "Mustermann, Miete"),
+        ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),
+        ((max_.account, b"\3" * 32), "Gebühr Max"),
+    ]
+    await database.keep(references.note, vault, named, town.now_ms)
+    await database.keep(notes.write, vault, BANK, erika.account, None, "Erika rief an", 5)
+    await database.keep(notes.write, vault, BANK, max_.account, None, "Max rief an", 6)
+    app = Viewer("token:erika@example", accounts=frozenset({erika.account}))
+    await database.keep(webhooks.add, vault, app, "https://hooks.example/", None, 0, 7)
+    return books, erika, max_
