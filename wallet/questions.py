@@ -180,8 +180,9 @@ class Questions:
         It connects again by itself; after `Patience.unreachable_s` without books it raises `Unreachable`, and goes on where it was when it is asked
         again. `after`: the `place` of the last payment that you have dealt with; "0": everything that ever
         came in; None: from now on. Store the place together with your own work, and each payment is handled once. Who begins with None stores
-        `payments.place` at once: else a restart before the first payment begins at a later "now". `receipts` False: for a token that is bound
-        to single accounts, which sees payments without.
+        `payments.place` at once: else a restart before the first payment begins at a later "now". `receipts` False: do not verify,
+        as a token bound to accounts must at protocol level 1. Returned funds of a held payment, and
+        entries of a later release that cannot be verified, are skipped.
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
