@@ -232,6 +232,8 @@ class Asking:
         if row is not None:  # the payment's own answer follows at once
             database = self.reporter.books.database
             await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
+            if row.key == key and not said.is_final:  # it may have settled under a former id
+                return key, await self._current(row)
         return key, earlier.verdict
 
     async def _asked_back(

@@ -42,6 +42,7 @@ from tallystick.node.iso.verdicts import (
     HELD,
     OPEN,
     OTHER_CONTENT,
+    REJECTED,
     SETTLED,
     TOO_LATE,
     UNKNOWN_CURRENCY,
@@ -217,8 +218,12 @@ class Paying:
             others -= (await self._database.read(store.found, others)).keys()
         keys = {row.key for row, _ in payments}
         found = await self._ledger.before.among([*keys, *others])
-        used = {key: found[alias] for key, alias in aliases if alias in others and alias in found}
-        return used | {key: found[key] for key in keys if key in found}
+        used = {key: found[key] for key in keys if key in found}
+        for key, alias in aliases:
+            is_open = key not in used or used[key].verdict.status == REJECTED
+            if is_open and alias in others and alias in found:
+                used[key] = found[alias]
+        return used
 
     def _has_our_signature(self, raw: bytes) -> bool:
         """Return False for bytes that were signed with a key that has been replaced since."""

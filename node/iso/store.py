@@ -134,7 +134,7 @@ def due(connection: Connection, now_ms: int, count: int, busy: Iterable[int] = (
 
 
 def sign(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
-    """Keep the bytes of payments, before anybody else sees them. Returns those that were taken back meanwhile: they must not be sent."""
+    """Keep the bytes of payments, before anybody else sees them. Returns those that have ended or were erased meanwhile: they must not be sent."""
     waiting = _in_state(connection, list(signed), State.RELEASED)
     rows = [{"of": number, "bytes": signed[number]} for number in waiting]
     if rows:
@@ -157,12 +157,10 @@ def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> Non
         connection.execute(update(MESSAGES).where(*open_).values(due_ms=due_ms))
 
 
-def end(connection: Connection, answers: Sequence[Answer], unsigned: bool = False) -> list[Answer]:
-    """Keep the final answers to messages, whose files are staged. Returns those that were kept: a message that has ended gets no second one.
-    `unsigned`: only to payments that nobody has signed."""
+def end(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
+    """Keep the final answers to messages, whose files are staged. Returns those that were kept: a message that has ended gets no second one."""
     numbers = list({each.message for each in answers})
-    states = (State.RELEASED,) if unsigned else (State.RELEASED, State.SIGNED)
-    open_ = _in_state(connection, numbers, *states)
+    open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
     new = [each for each in answers if each.message in open_]
     if new:
         connection.execute(insert(ANSWERS), [_answer_row(each) for each in new])

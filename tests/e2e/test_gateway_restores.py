@@ -14,14 +14,16 @@ import pytest
 
 from localnet.hub import LocalHub
 from localnet.network import LocalNetwork
+from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.node.iso import store
-from tallystick.node.iso.ids import payment_id
+from tallystick.node.iso.ids import legacy_key_of, payment_id
 from tallystick.node.iso.routing import Destinations
 from tallystick.node.iso.verdicts import OPEN, Verdict, refused
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.signers import LocalSigner
 from tests.e2e.gateway import Running, message, received, running
+from tests.unit.iso20022.samples import agent
 
 DURABLE = ("release", "sign", "end")
 """The writes to the store after which a backup differs."""
@@ -219,3 +221,18 @@ async def test_a_refusal_uses_the_id_and_moves_no_money(net, office):
         id_ = payment_id("pacs.008", uetr)
         assert not await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
         assert (await bank.balance(confirmed=True)).minor == balance
+
+
+async def test_an_order_that_an_earlier_release_paid_under_its_former_id_is_not_paid_again(
+    net, office
+):
+    file = message("", "pain.001.001.09").replace("M-1", uuid.uuid4().hex)
+    file = file.replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    orders = [each for each in read_in_parts([file.encode()]) if each.order]
+    async with running(office) as hub, net.wallet("bank-a") as bank:
+        for order in orders:
+            amount = bank.terms.text(order.content.batches[0].orders[0].amount.minor, "EUR")
+            assert await bank.pay(net.account("bank-b"), amount, "EUR", id=legacy_key_of(order))
+        balance = await received(net)
+        assert await hub.answers(file) == ["ACSC"] * 2
+        assert await received(net) == balance

@@ -125,7 +125,7 @@ class Desk:
 
     async def _prepare_store(self) -> None:
         """Create the tables if neither the gateway nor the books service has run yet."""
-        if await self.books.database.read(lambda it: inspect(it).has_table(HUB_CARDS.name)):
+        if await self.books.database.write(lambda it: inspect(it).has_table(HUB_CARDS.name)):
             return
         vault = open_vault(self.config, self.settings.books)
         try:

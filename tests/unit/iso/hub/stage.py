@@ -66,7 +66,9 @@ class Hub:
         self.out = folder / "out"
 
     async def start(self) -> None:
-        settings = SimpleNamespace(people_keys="sqlite:///people-keys.sqlite")
+        settings = SimpleNamespace(
+            people_keys="sqlite:///people-keys.sqlite", database="sqlite:///books.sqlite"
+        )
         self.vault = open_vault(settings, self.folder / "books.toml")
         await self.database.keep(migrate)
         await self.database.keep(bind, self.vault)

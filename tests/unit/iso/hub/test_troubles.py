@@ -94,16 +94,15 @@ async def test_payments_that_the_work_does_not_come_to_are_answered_as_open_once
 
 
 async def test_a_refusal_that_comes_too_late_never_reaches_the_folder(bank):
-    """A recall saw the payment unsigned. It was signed and has settled since, and its answer is staged."""
+    """The payment has its final answer already, which is staged."""
     await bank.take(payment(*uetrs(1)))
     (row,) = await due(bank)
     (message,) = unsealed(bank.vault, [(row.people, row.sealed)])
     await bank.database.keep(store.sign, {row.number: b"signed"})
     taken_back = [(row, message, refused("DS02", "Taken back."))]
-    assert not await bank.answers.say(taken_back, unsigned=True)
     with full("publish"), pytest.raises(OSError, match="space"):
         await bank.answers.say([(row, message, SETTLED)])
-    assert not await bank.answers.say(taken_back, unsigned=True)
+    assert not await bank.answers.say(taken_back)
     await bank.answers.catch_up()
     assert bank.statuses() == dict.fromkeys(uetrs(1), "ACSC")
     assert not list((bank.out / ".staged").iterdir())
