@@ -12,7 +12,6 @@ erased (`records`).
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
 from hashlib import blake2b
 from os import urandom
 from pathlib import Path
@@ -64,8 +63,8 @@ class Erased(OperationalError):
 def open_vault(config: Settings, source: Path) -> "Vault":
     """The vault of a bank's store, as its books are configured in the file `source`. The first start of the books makes its keys."""
     folder = source.parent.resolve()
-    read_secret = partial(store_secret, config.database, folder)
-    return Vault(open_keys(keys_url(config), folder), read_secret=read_secret)
+    keys = open_keys(keys_url(config), folder)
+    return Vault(keys, read_secret=lambda: store_secret(config.database, folder))
 
 
 class _Remembered:
