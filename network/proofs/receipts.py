@@ -278,6 +278,14 @@ def receipt_of(transaction: bytes, block: BlockProof, item: BundleItem) -> Recei
     return Receipt(1, transaction, item.outcome, *paths, block)
 
 
+def for_customer(receipt: Receipt) -> Receipt | None:
+    """Return the receipt without AML findings, or None if they cannot be removed.
+
+    A version 1 outcome contains its findings, which include the payer's rolling total.
+    """
+    return None if receipt.outcome.findings else without_findings(receipt)
+
+
 def without_findings(receipt: Receipt) -> Receipt:
     """The receipt as everybody may see it who may see the payment. One of version 1 stays as it is: its findings are part of the outcome."""
     return replace(receipt, findings=None) if isinstance(receipt, Receipt2) else receipt

@@ -2,7 +2,7 @@
 final yet.
 
 Decided here: what "own" means. `read:own` may see accounts of the principal's participant, and receipts where that
-participant pays or is paid. A customer's app that pays sees what its accounts paid. Account ids are derived from public numbers, so the answers "not yours" (403) and "does
+participant pays or is paid. A token that is bound to accounts sees their records, what they paid, and settled payments to them. Account ids are derived from public numbers, so the answers "not yours" (403) and "does
 not exist" (404) may differ. Payments' ids may be guessed, so for a stranger's account the answer must not show
 whether an id was used.
 """
@@ -19,8 +19,8 @@ from aiohttp import web
 from pydantic import BaseModel
 
 from tallystick.network.proofs.document import receipt_to_bytes, to_document
-from tallystick.network.proofs.governed import RULES_KEY
-from tallystick.network.proofs.receipts import Receipt, Status, without_findings
+from tallystick.network.proofs.governed import ASSETS_KEY, RULES_KEY
+from tallystick.network.proofs.receipts import Receipt, Status, for_customer, without_findings
 from tallystick.network.proofs.records import APPOINTED, TIER_KEY, key_of, record_to_bytes
 from tallystick.network.proofs.verify import ACCOUNT_KEY
 from tallystick.network.wire.blocks import link_of
@@ -28,8 +28,8 @@ from tallystick.network.wire.faults import Refused, present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.transactions import Payment, parties_of
-from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions import Attest, Payment, parties_of
+from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
 from tallystick.node.api import bounds, schemas
 from tallystick.node.api.frame import PRINCIPAL
 from tallystick.node.api.outcomes import became
@@ -42,6 +42,10 @@ from tallystick.node.api.tokens import Principal, Scope
 _HEX = re.compile(r"[0-9a-fA-F]*")
 _UNTIL_MS = re.compile(r"[0-9]{1,16}")
 _HEIGHT_MAX: Final = 2**63 - 1
+
+_ATTEST: Final = NUMBER_OF[Attest]
+_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/")
+"""Key prefixes that a token bound to accounts may read: what its balances and limits depend on."""
 
 IDS_AT_ONCE: Final = 128
 """Ids looked up in one turn of the loop: about a millisecond."""
@@ -86,7 +90,9 @@ async def receipt(request: web.Request) -> web.Response:
             RejectReason.NOT_FOUND, "No receipt yet: not ordered, or not known to this node."
         )
     found = await request.app[TURNS].receipt(reader, place.height, place.index)
-    _may_see_receipt(parts, principal, found)  # before anything is revealed
+    # Only a client that had the signed bytes knows their body id.
+    is_sender = wanted == found.outcome.body_id
+    _may_see_receipt(parts, principal, found, is_sender)  # before anything is revealed
     if digest is not None and place.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
@@ -145,6 +151,8 @@ async def _with_receipts(
             break
         # Payments that ended in a later block than the one that ordered them have no bytes here: they are asked for one by one.
         here = [index for index in sorted(indexes) if index < len(block.bodies)]
+        if not _may_see_attestations(request[PRINCIPAL]):
+            here = [index for index in here if not begins_with(block.bodies[index], _ATTEST)]
         if not here:
             continue
         raws = [block.bodies[index].hex() for index in here]
@@ -276,6 +284,11 @@ async def record(request: web.Request) -> web.Response:
     """Route `record`: one record of the state, or the proof that there is none. What `curl` saves is a file that verifies."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     key, reader = key_of(request.query.get("name", "")), _certified(parts)
+    is_bound = principal.is_customer and Scope.READ_ALL not in principal.scopes
+    if is_bound and not key.startswith(_CUSTOMER_RECORDS):
+        raise Refused(
+            RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
+        )
     for of in (ACCOUNT_KEY, TIER_KEY):
         if key.startswith(of):
             named = AccountId(key.removeprefix(of))
@@ -332,17 +345,38 @@ async def block(request: web.Request) -> web.Response:
     )
 
 
-def _may_see_receipt(parts: ApiParts, principal: Principal, found: Receipt) -> None:
-    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal may read everything, its participant pays or is paid, or one of the accounts
-    that its token names pays. That a payment waits, or was denied, is not for the payee's bank: it hears the same as for an unused id."""
+def _may_see_receipt(
+    parts: ApiParts, principal: Principal, found: Receipt, is_sender: bool = False
+) -> None:
+    """Raise `Refused` unless the principal may read everything, or owns the payer's or payee's account.
+
+    The payee's side does not see a held payment before it settles, because that would tip off the
+    customer. A token bound to the payee's account sees only settled receipts without findings.
+    """
     if Scope.READ_ALL in principal.scopes:
         return
     transaction = TRANSACTION.decode(found.transaction)
     payer, payee = map(AccountId, parties_of(transaction))
-    tips_off = isinstance(transaction, Payment) and found.outcome.status != Status.SETTLED
-    accounts = (payer,) if principal.is_customer or tips_off else (payer, payee)
+    is_settled = found.outcome.status == Status.SETTLED
+    if principal.is_customer:
+        for_payee = is_settled and for_customer(found) is not None
+    else:
+        for_payee = is_settled or not isinstance(transaction, Payment)
+    accounts = (payer, payee) if for_payee else (payer,)
     if not any(_is_own(principal, each, parts.node.reader.account(each)) for each in accounts):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
+    if isinstance(transaction, Attest) and not (is_sender or _may_see_attestations(principal)):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "An attestation may concern another bank's payment. Reading it requires read:all, or"
+            " a token that is bound to the service's account.",
+        )
+
+
+def _may_see_attestations(principal: Principal) -> bool:
+    """Return whether the principal may read the attestations, such as fraud scores, of an account
+    that it may read. The bank that merely hosts the service's account may not."""
+    return Scope.READ_ALL in principal.scopes or principal.is_customer
 
 
 def _may_see_findings(parts: ApiParts, principal: Principal, found: Receipt) -> bool:

@@ -42,7 +42,7 @@ class Route:
     """Content types of a successful answer."""
     refusals: tuple[RejectReason, ...] = ()
     for_payer: bool = False
-    """True: also for a token with `submit` and `read:accounts`, about payments that its accounts made."""
+    """True: also for a token with `submit` and `read:accounts`, about payments that its accounts made or received."""
     served_by_observer: bool = True
     lasts: bool = False
     """True for a stream. The number of streams has a bound of its own, and their duration says nothing about the

@@ -14,6 +14,7 @@ from tallystick.node.api.tokens import Scope
 
 _SUBMITTERS = frozenset({Scope.SUBMIT})
 _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
+_ACCOUNT_READERS = _READERS | {Scope.READ_ACCOUNTS}
 _ALL_READERS = frozenset({Scope.READ_ALL})
 METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})
 _ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
@@ -145,7 +146,7 @@ ROUTES: tuple[Route, ...] = (
         "account",
         "GET",
         "/v1/accounts/{account}",
-        _READERS,
+        _ACCOUNT_READERS,
         "An account's balances and headroom on the certified ledger, with proof.",
         schemas.AccountResponse,
         query=(_READ,),
@@ -180,7 +181,7 @@ ROUTES: tuple[Route, ...] = (
         "record",
         "GET",
         "/v1/records",
-        _READERS,
+        _ACCOUNT_READERS,
         "One record of the certified state, or the proof that there is none: a file that `tallystick record verify` takes.",
         None,
         query=(

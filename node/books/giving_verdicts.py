@@ -1,5 +1,7 @@
 """Takes a person's verdict on a noticed payment, for the pages and the interface alike: who may give one, and on what."""
 
+import asyncio
+
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.asking.notices import notice_at
@@ -8,27 +10,32 @@ from tallystick.node.books.notice_views import Verdict
 from tallystick.node.books.places import Place
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Books
+from tallystick.node.people.authors import conceal
 
 
-def may_judge(viewer: Viewer, *, submits: bool) -> bool:
-    """Return whether somebody may give verdicts: the supervisor, and at a bank whoever may also act for it, since models learn from them.
-    `submits`: his token has the scope submit."""
-    return viewer.everything or (viewer.bank is not None and submits)
+def may_judge(viewer: Viewer, *, compliance: bool) -> bool:
+    """Return whether the caller may record verdicts, for a bank or for the supervisor.
+
+    `compliance` says whether their token has that scope. No read scope implies it, because models
+    are trained on verdicts.
+    """
+    return compliance and house_of(viewer) is not None
 
 
 async def give_verdict(
-    books: Books, viewer: Viewer, place: Place, now_ms: int, *, is_fraud: bool, submits: bool
+    books: Books, viewer: Viewer, place: Place, now_ms: int, *, is_fraud: bool, compliance: bool
 ) -> Verdict:
     """Keep the verdict of the viewer's house, and return it. `Refused(FORBIDDEN)` without the right; `Refused(NOT_FOUND)` if there is no
     notice that he may see."""
     house = house_of(viewer)
-    if house is None or not may_judge(viewer, submits=submits):
+    if house is None or not may_judge(viewer, compliance=compliance):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "A verdict needs the scopes read:own and submit, or read:all.",
+            "A verdict requires the scope compliance, together with read:own or read:all.",
         )
     notice = await books.ask(notice_at, viewer, place)
     author = viewer.name.partition(":")[2] or viewer.name
     said = Said(notice.payment.place.position, house, is_fraud)
-    await books.database.keep(say, said, author, now_ms)
+    stored = await asyncio.to_thread(conceal, books.keys, author)
+    await books.database.keep(say, said, stored, now_ms)
     return Verdict(is_fraud, author, now_ms)

@@ -1,33 +1,69 @@
-"""The receipt of a payment for somebody who asks for it, with as much in it as he may see.
+"""Decides which receipts a caller gets from the books service, and redacts them.
 
-What a payee may not see is taken out of receipts of version 2, which verify without it. One of version 1 has the findings in the
-outcome itself: it goes out whole or not at all.
+Findings are removed from version 2 receipts, which verify without them. A version 1 receipt has
+its findings in the signed outcome, so it is returned whole or withheld.
 """
 
-from tallystick.network.proofs.receipts import Receipt, without_findings
+from typing import Final
+
+from tallystick.network.proofs.receipts import Receipt, for_customer, without_findings
+from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.node.books.asking.names import participant_of
 from tallystick.node.books.records.receipts import receipt_at
-from tallystick.node.books.seeing import SEEN, Shown, Viewer
+from tallystick.node.books.seeing import RULED, SEEN, Shown, Side, Viewer
 from tallystick.node.books.snapshot import Look
 from tallystick.node.books.views import KnownPayment
 
+_ATTEST: Final = NUMBER_OF[Attest]
+_WITHHELD: Final = "This token cannot read this receipt. Ask your bank for it."
+_LEVEL_1: Final = (
+    "This receipt is from protocol level 1 and contains AML findings that cannot be removed, so a"
+    " token that is bound to accounts cannot read it. Ask your bank for it."
+)
+
 
 def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
-    """Whether the table of `seeing` gives him the payment's receipt."""
-    return Shown.RECEIPT in _seen(viewer, payment)
+    """Return whether the viewer gets the payment's receipt, whatever it contains."""
+    payer, payee = payment.payer, payment.payee
+    paid = (None, None) if payee is None else (payee.account, payee.participant)
+    return Shown.RECEIPT in _seen(
+        viewer.side(payer.account, payer.participant, *paid), payment.kind
+    )
 
 
 def receipt_for(look: Look, viewer: Viewer, payment: KnownPayment) -> Receipt:
-    """The receipt of a payment that he may have, without findings unless he may see them."""
+    """Return the receipt of a payment that the viewer may see, redacted for them.
+
+    Raises:
+        Refused: FORBIDDEN if the receipt is withheld.
+    """
     receipt = receipt_at(look.connection, payment.place)
-    return receipt if Shown.FINDINGS in _seen(viewer, payment) else without_findings(receipt)
+    shown = redacted(look, viewer, receipt)
+    if shown is None:
+        raise Refused(RejectReason.FORBIDDEN, _LEVEL_1 if receipt.outcome.findings else _WITHHELD)
+    return shown
 
 
-def _seen(viewer: Viewer, payment: KnownPayment) -> frozenset[Shown]:
-    payer, payee = payment.payer, payment.payee
-    side = viewer.side(
-        payer.account,
-        payer.participant,
-        None if payee is None else payee.account,
-        None if payee is None else payee.participant,
-    )
-    return SEEN[side]
+def redacted(look: Look, viewer: Viewer, receipt: Receipt) -> Receipt | None:
+    """Return the receipt of a payment that the viewer may see, or None if it is withheld."""
+    if viewer.everything:
+        return receipt
+    payer = receipt.outcome.account
+    side = viewer.side(payer, participant_of(look, payer), None, None)
+    if side is Side.NOBODY:  # they may see the payment, so they are on the payee's side
+        side = Side.PAYEE if viewer.is_customer else Side.PAYEE_BANK
+    seen = _seen(side, receipt.outcome.kind)
+    if Shown.RECEIPT in seen:
+        return receipt if Shown.FINDINGS in seen else without_findings(receipt)
+    if Shown.REDACTED_RECEIPT in seen and BY_NUMBER.get(receipt.outcome.reason) not in RULED:
+        return for_customer(receipt)
+    return None
+
+
+def _seen(side: Side, kind: int) -> frozenset[Shown]:
+    """An attestation, such as a fraud score, is about any bank's payment. The bank that hosts the
+    service's account therefore does not get its receipt."""
+    return frozenset() if kind == _ATTEST and side is Side.PAYER_BANK else SEEN[side]

@@ -38,6 +38,10 @@ class Notice:
     """The newest one of the viewer's own house."""
     bank_verdict: Verdict | None
     """For the supervisor: that of the payer's bank."""
+    earlier_verdicts: tuple[Verdict, ...] = ()
+    """The verdicts that `verdict` replaced, newest first."""
+    earlier_bank_verdicts: tuple[Verdict, ...] = ()
+    """The verdicts that `bank_verdict` replaced, newest first."""
 
     @property
     def one_in(self) -> int:

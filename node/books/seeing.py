@@ -42,6 +42,8 @@ class Shown(StrEnum):
     """What AML rules saw, with their numbers."""
     RECEIPT = "receipt"
     """The receipt, which holds the findings as well."""
+    REDACTED_RECEIPT = "redacted receipt"
+    """The receipt, if it can be issued without findings and names no AML rule (`handing_out`)."""
     NOTICE = "notice"
     """What a fraud model said of it, why, and people's verdicts. Asked for by itself (`asking.notices`): in no stream, webhook or file."""
     REFERENCE = "reference"
@@ -52,14 +54,16 @@ SEEN: Final[Mapping[Side, frozenset[Shown]]] = MappingProxyType(
     {
         Side.SUPERVISOR: frozenset(Shown) - {Shown.REFERENCE},
         Side.PAYER_BANK: frozenset(Shown),
-        Side.PAYER: frozenset({Shown.SETTLED, Shown.UNSETTLED, Shown.WAITS, Shown.REFERENCE}),
+        Side.PAYER: frozenset(
+            {Shown.SETTLED, Shown.UNSETTLED, Shown.WAITS, Shown.REFERENCE, Shown.REDACTED_RECEIPT}
+        ),
         Side.PAYEE_BANK: frozenset({Shown.SETTLED, Shown.RECEIPT}),
-        Side.PAYEE: frozenset({Shown.SETTLED}),
+        Side.PAYEE: frozenset({Shown.SETTLED, Shown.REDACTED_RECEIPT}),
         Side.NOBODY: frozenset(),
     }
 )
-"""The table. A payee's bank gets the receipt, as from any node; a payee's own token does not, since receipts show the payer's totals.
-The payer's own token gets none either: a rule that only reports would stand in it."""
+"""What each side may see. The payee's bank gets the receipt, as it does from any node. A token
+that is bound to accounts gets only redacted receipts, because findings show the payer's totals."""
 
 RULED: Final = frozenset(
     {

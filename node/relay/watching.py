@@ -61,10 +61,8 @@ class Door:
     def address(self) -> str:
         return f"http://{self._listen}" if self._listen else ""
 
-    async def start(self) -> None:
-        """Listen. `OperationalError` if the address cannot be had."""
-        if not self._listen:
-            return
+    def app(self) -> web.Application:
+        """Return the application that serves health checks and metrics."""
         app = web.Application()
         app.add_routes(
             [
@@ -73,7 +71,13 @@ class Door:
                 web.get("/metrics", self._metrics),
             ]
         )
-        self._runner = web.AppRunner(app, access_log=None)
+        return app
+
+    async def start(self) -> None:
+        """Listen. `OperationalError` if the address cannot be had."""
+        if not self._listen:
+            return
+        self._runner = web.AppRunner(self.app(), access_log=None)
         await self._runner.setup()
         host, _, port = self._listen.rpartition(":")
         try:

@@ -8,7 +8,14 @@ from sqlalchemy import Connection, delete, insert
 
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.transactions import Ruling
-from tallystick.node.books.kept.fraud_tables import HEALTH, NOTICES, VERDICTS, Health, Reason
+from tallystick.node.books.kept.fraud_tables import (
+    HEALTH,
+    NOTICES,
+    VERDICT_HISTORY,
+    VERDICTS,
+    Health,
+    Reason,
+)
 from tallystick.node.books.places import Place
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
 from tests.books.waiting import people_decide
@@ -48,7 +55,7 @@ class NoticedTown:
 
     def write_notices(self, connection: Connection) -> None:
         """Leave the notices of `SCORES`, no verdict, and no word of the service on itself."""
-        for table in (NOTICES, VERDICTS, HEALTH):
+        for table in (NOTICES, VERDICTS, VERDICT_HISTORY, HEALTH):
             connection.execute(delete(table))
         rows = [
             {

@@ -317,6 +317,9 @@ class FakeNode:
         if raw in self.answers:
             return self.answers[raw]
         if raw in self.ledger.raws:
+            payer = self.ledger.accounts[TRANSACTION.decode(raw).account]
+            if participant not in (None, payer.participant):
+                return Answer("refused", body_id(raw), RejectReason.FOREIGN_ACCOUNT)
             return Answer("final", body_id(raw), height=1, index=self.ledger.raws.index(raw))
         verdict = CHECKER.check(raw)
         if isinstance(verdict, BadBody):

@@ -1,4 +1,4 @@
-"""Who may do what: every role on every route, each cell with its expected answer. A route without a row fails."""
+"""What each kind of token may read at a node. `test_route_access` covers which routes it opens."""
 
 import http.client
 import json
@@ -10,111 +10,16 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.faults import InvariantError
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.app import HANDLERS, make_app
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.node.api.server import ApiServer
-from tests.security.edge import Reply
 from tests.security.stage import NOW_MS, OTHER, OWN, THIRD, Stage, transfer_of
-
-ROLES = (
-    "nobody",
-    "submitter",
-    "own reader",
-    "all reader",
-    "account reader",
-    "metrics reader",
-    "operator",
-    "no scope",
-    "certificate",
-)
-
-SUBMITTING = {"submitter": 200, "certificate": 200}
-READING_OWN = {"own reader": 200, "all reader": 200}
-READING_ALL = {"all reader": 200}
-READING_METRICS = {"all reader": 200, "metrics reader": 200}
-KNOWN = dict.fromkeys(("submitter", "own reader", "all reader", "operator", "certificate"), 200)
-OPERATING = {"operator": 200}
-OPEN = dict.fromkeys(ROLES, 200)
-
-MEMBER: dict[str, dict[str, int]] = {
-    "submit": SUBMITTING,
-    "receipt": READING_OWN,
-    "used_ids": READING_OWN,
-    "absence": READING_OWN,
-    "transaction": READING_OWN,
-    "account": READING_OWN,
-    "address": KNOWN,
-    "root_keys": KNOWN,
-    "record": READING_OWN,
-    "block": READING_ALL,
-    "blocks": READING_ALL,
-    "checkpoint_latest": KNOWN,
-    "checkpoint": KNOWN,
-    "consistency": KNOWN,
-    "links": KNOWN,
-    "status": KNOWN,
-    "why_stalled": READING_ALL,
-    "evidence": READING_ALL,
-    "genesis": KNOWN,
-    "metrics": READING_METRICS,
-    "hand_over": OPERATING,
-    "ready": OPERATING,
-    "backup": OPERATING,
-    "healthz": OPEN,
-    "readyz": OPEN,
-    "openapi": OPEN,
-}
-OBSERVER: dict[str, dict[str, int]] = {
-    "submit": dict.fromkeys(ROLES, 404),
-    "used_ids": dict.fromkeys(ROLES, 404),
-    "root_keys": dict.fromkeys(ROLES, 404),
-    "checkpoint": dict.fromkeys(ROLES, 404),
-    "checkpoint_latest": dict.fromkeys(ROLES, 404),
-    "hand_over": dict.fromkeys(ROLES, 404),
-    "ready": dict.fromkeys(ROLES, 404),
-    "backup": dict.fromkeys(ROLES, 404),
-    **dict.fromkeys(
-        (
-            "receipt",
-            "absence",
-            "transaction",
-            "account",
-            "address",
-            "record",
-            "block",
-            "blocks",
-            "consistency",
-            "links",
-            "status",
-            "why_stalled",
-            "evidence",
-            "genesis",
-        ),
-        READING_ALL,
-    ),
-    "metrics": READING_METRICS,
-    **dict.fromkeys(("healthz", "readyz", "openapi"), OPEN),
-}
-MEMBERS_ONLY = {
-    "root_keys",
-    "used_ids",
-    "checkpoint",
-    "checkpoint_latest",
-    "submit",
-    "hand_over",
-    "ready",
-    "backup",
-}
-CODES = {401: "UNAUTHENTICATED", 403: "FORBIDDEN", 404: "NOT_FOUND"}
-
-
-def expected(table: dict[str, dict[str, int]], route: str, role: str) -> int:
-    """What the table says, else the default: 401 for nobody, 403 for somebody."""
-    return table[route].get(role, 401 if role == "nobody" else 403)
 
 
 @pytest.fixture(scope="module")
@@ -125,50 +30,11 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         yield stage
 
 
-@pytest.fixture(scope="module")
-def observer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    with Stage(tmp_path_factory.mktemp("observer"), observer=True) as stage:
-        yield stage
-
-
-def ask(stage: Stage, route_name: str, role: str) -> Reply:
-    """A request that would be good for anybody who may send it: participant 2 asks about its own."""
-    route = next(route for route in ROUTES if route.name == route_name)
-    settled = TRANSACTION.decode(stage.settled)
-    path = route.path.format(
-        account=OWN.hex(), id=settled.id.hex(), height=1, address=OWN.hex(), bank=1
-    )
-    if route_name in {"blocks", "consistency", "links"}:
-        path += "?from=1" + "&to=2" * (route_name == "consistency")
-    if route_name == "record":
-        path += f"?name=account/{OWN.hex()}"
-    if route_name == "ready":
-        path += "?level=2"
-    if route_name == "absence":
-        path += f"?digest={'00' * 32}&valid_until_ms={NOW_MS}"
-    tokens = {
-        "submitter": stage.issuer.token("submit", 2),
-        "own reader": stage.issuer.token("read:own", 2),
-        "all reader": stage.issuer.token("read:all"),
-        "account reader": stage.issuer.token("read:accounts", 2, accounts=[OWN.hex()]),
-        "metrics reader": stage.issuer.token("read:metrics"),
-        "operator": stage.issuer.token("operate"),
-        "no scope": stage.issuer.token(""),
-    }
-    client = stage.principal_files if role == "certificate" else None
-    body, headers = None, {}
-    if route.method == "POST":
-        body = b'{"transactions":["' + stage.settled.hex().encode() + b'"]}'
-        headers = {"Content-Type": "application/json"}
-    if route_name == "used_ids":
-        body = json.dumps({"ids": [settled.id.hex(), "00" * 32]}).encode()
-    return stage.edge.call(route.method, path, body, tokens.get(role), headers, client)
-
-
 def test_a_member_that_lags_names_no_keys(member: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     behind = replace(member.node.status(), block_time_ms=NOW_MS - 60_000)
     monkeypatch.setattr(member.node, "status", lambda: behind)
-    assert ask(member, "root_keys", "submitter").code == "NOT_READY"
+    token = member.issuer.token("submit", 2)
+    assert member.edge.call("GET", "/v1/banks/1/keys", token=token).code == "NOT_READY"
 
 
 def test_a_customers_app_hears_another_banks_keys_and_nothing_else_of_it(member: Stage) -> None:
@@ -178,29 +44,33 @@ def test_a_customers_app_hears_another_banks_keys_and_nothing_else_of_it(member:
     assert member.edge.call("GET", "/v1/banks/999/keys", token=token).code == "BAD_REQUEST"
 
 
-@pytest.mark.control("PCI 7.2.1", "each role has what it needs of a node's interface, and no more")
-@pytest.mark.parametrize("role", ROLES)
-@pytest.mark.parametrize("route", sorted(MEMBER))
-def test_every_role_on_every_route_of_a_member(member: Stage, route: str, role: str) -> None:
-    reply = ask(member, route, role)
-    assert reply.status == expected(MEMBER, route, role), reply.body
-    assert reply.code == CODES.get(reply.status)
+def test_a_client_certificate_has_only_the_scopes_of_its_entry(member: Stage) -> None:
+    body = json.dumps({"transactions": [member.settled.hex()]}).encode()
+    kind, client = {"Content-Type": "application/json"}, member.principal_files
+    assert member.edge.call("POST", "/v1/transactions", body, None, kind, client).status == 200
+    assert member.edge.call("GET", f"/v1/accounts/{OWN.hex()}", client=client).code == "FORBIDDEN"
 
 
-@pytest.mark.parametrize("role", ROLES)
-@pytest.mark.parametrize("route", sorted(OBSERVER))
-def test_every_role_on_every_route_of_an_observer(observer: Stage, route: str, role: str) -> None:
-    reply = ask(observer, route, role)
-    wanted = expected(OBSERVER, route, role)
-    if route in MEMBERS_ONLY:
-        wanted = 404
-    assert reply.status == wanted, reply.body
-    assert reply.code == CODES.get(reply.status)
-
-
-def test_the_matrix_has_a_row_for_every_route_and_no_other() -> None:
-    assert set(MEMBER) == {route.name for route in ROUTES}
-    assert set(OBSERVER) == {route.name for route in observer_routes()} | MEMBERS_ONLY
+@pytest.mark.parametrize(
+    ("name", "code"),
+    [
+        (f"account/{OWN.hex()}", None),
+        (f"tier/{OWN.hex()}", None),
+        ("rules", None),
+        ("assets", None),
+        ("asset/USD", None),
+        (f"account/{THIRD.hex()}", "FOREIGN_ACCOUNT"),
+        (f"tier/{THIRD.hex()}", "FOREIGN_ACCOUNT"),
+        ("members", "FORBIDDEN"),
+        ("role/compliance", "FORBIDDEN"),
+        ("appointed/2", "FORBIDDEN"),
+    ],
+)
+def test_a_token_bound_to_an_account_reads_only_the_records_behind_its_limits(
+    member: Stage, name: str, code: str | None
+) -> None:
+    token = member.issuer.token("read:accounts", 2, accounts=[OWN.hex()])
+    assert member.edge.call("GET", f"/v1/records?name={name}", token=token).code == code
 
 
 @pytest.mark.control("PCI 7.3.3", "an interface without declared rights does not start")
@@ -271,7 +141,7 @@ def test_the_receiver_of_a_payment_reads_its_receipt_too_and_a_third_bank_does_n
 
 
 @pytest.mark.parametrize("path", ["/v1/receipts/{}/{}", "/v1/transactions/{}/{}"])
-def test_an_app_that_pays_for_one_account_asks_for_what_it_paid_and_no_more(
+def test_an_app_that_pays_for_one_account_reads_its_own_payments_and_no_more(
     member: Stage, path: str
 ) -> None:
     """It heard these receipts when it paid. Whoever is told "forbidden" after a lost answer pays again."""
@@ -292,9 +162,19 @@ def test_an_app_that_pays_for_one_account_asks_for_what_it_paid_and_no_more(
     assert ask_as(app, OWN, 2, path.format(OWN.hex(), "00" * 32)) == (404, "NOT_FOUND")
     for other in (theirs, unused):
         assert ask_as(app, OWN, 2, other) == (403, "FOREIGN_ACCOUNT")
-    assert ask_as(app, OTHER, 3, mine) == (403, "FOREIGN_ACCOUNT")  # the payee's
+    assert ask_as(app, OTHER, 3, mine) == (200, None)  # the payee's
     assert ask_as(app, THIRD, 2, mine) == (403, "FOREIGN_ACCOUNT")  # the payer's neighbour
     assert ask_as("read:accounts", OWN, 2, mine) == (403, "FORBIDDEN")
+
+
+def test_the_payees_token_does_not_read_a_payment_that_did_not_settle(
+    member: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rejected = (Status.REJECTED, True, RejectReason.INSUFFICIENT_FUNDS.number)
+    monkeypatch.setattr(member.node.reader, "said", rejected)
+    path = f"/v1/receipts/{OWN.hex()}/{TRANSACTION.decode(member.settled).id.hex()}"
+    token = member.issuer.token("submit read:accounts", 3, accounts=[OTHER.hex()])
+    assert member.edge.call("GET", path, token=token).code == "FOREIGN_ACCOUNT"
 
 
 def test_reading_own_without_a_participant_owns_nothing(member: Stage) -> None:

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.network.wire.reasons import RejectReason
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.output import harmless, show_json
 from tallystick.wallet.cli.sending import Sending
-from tallystick.wallet.errors import BadFile
+from tallystick.wallet.errors import BadFile, Denied
 
 if TYPE_CHECKING:
     from tallystick.network.wire.genesis import Genesis
@@ -61,7 +62,18 @@ def change(
 
 async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
     """`BadFile` if the wallet's key alone cannot sign for the account that holds the role."""
-    account = await wallet.balance(planned.transaction.account)
+    try:
+        account = await wallet.balance(planned.transaction.account)
+    except Denied as denied:
+        if denied.reason is not RejectReason.FOREIGN_ACCOUNT:
+            raise
+        raise BadFile(
+            f"account {planned.transaction.account.hex()} holds the role that may make this change,"
+            " and your token cannot act for it: nothing was signed",
+            hint="Ask the holder of the role to make the change, or use --approvals FILE for them"
+            " to sign. `tallystick record show role/compliance` shows the holder; without one, the"
+            " governor decides.",
+        ) from None
     if account.threshold > 1:
         raise BadFile(
             f"{account.threshold} people sign for account {account.account.hex()}, which decides this: nothing was signed",

@@ -8,6 +8,7 @@ from tallystick.network.proofs.document import receipt_to_document
 from tallystick.node.books.api import bounds
 from tallystick.node.books.api.documents import event_document, json_text
 from tallystick.node.books.asking import LIMIT_MAX, Wanted, entries, history
+from tallystick.node.books.handing_out import redacted
 from tallystick.node.books.places import INDEX_MAX, Place
 from tallystick.node.books.records.receipts import Receipts
 from tallystick.node.books.seeing import Viewer
@@ -64,8 +65,10 @@ def told(look: Look, about: Followed, after: Place) -> Told:
         if number == len(lines) or lines[number].place != line.place:
             parts.append(f"id: {line.place}\n")
         text = json_text(event_document(line))
-        if about.receipts and line.status is not UnknownStatus.UNKNOWN:
-            document = receipt_to_document(receipts.at(line.place))
+        is_wanted = about.receipts and line.status is not UnknownStatus.UNKNOWN
+        receipt = redacted(look, about.viewer, receipts.at(line.place)) if is_wanted else None
+        if receipt is not None:
+            document = receipt_to_document(receipt)
             text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
         parts.append(f"data: {text}\n\n")
     place = page.next or Place(page.as_of.height, INDEX_MAX)

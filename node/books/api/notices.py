@@ -57,7 +57,7 @@ async def judge(request: web.Request) -> web.Response:
         place,
         parts.now_ms(),
         is_fraud=(await body_of(request, NewVerdict)).is_fraud,
-        submits=Scope.SUBMIT in request[PRINCIPAL].scopes,
+        compliance=Scope.COMPLIANCE in request[PRINCIPAL].scopes,
     )
     return web.json_response(asdict(verdict))
 
@@ -93,6 +93,8 @@ def _notice(notice: Notice) -> dict[str, Any]:
         "reasons": notice.reasons,
         "verdict": notice.verdict,
         "bank_verdict": notice.bank_verdict,
+        "earlier_verdicts": notice.earlier_verdicts,
+        "earlier_bank_verdicts": notice.earlier_bank_verdicts,
     }
 
 

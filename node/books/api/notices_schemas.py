@@ -34,6 +34,10 @@ class Notice(Model):
     """Of your own house."""
     bank_verdict: Verdict | None
     """For the supervisor: that of the payer's bank."""
+    earlier_verdicts: list[Verdict] = []
+    """The verdicts that `verdict` replaced, newest first; at most 100."""
+    earlier_bank_verdicts: list[Verdict] = []
+    """The same for `bank_verdict`."""
 
 
 class OneNotice(Notice):

@@ -1,7 +1,8 @@
 """What the handlers of the books' interface share: the database, the clock, the settings."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Concatenate, ParamSpec, TypeVar
 from zoneinfo import ZoneInfo
@@ -9,11 +10,14 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.api.frame import PRINCIPAL
 from tallystick.node.books.api import bounds
 from tallystick.node.books.api.parameters import min_height
 from tallystick.node.books.api.viewers import viewer_of
 from tallystick.node.books.api.watching import Watch
+from tallystick.node.books.asking.names import UnknownAccount
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Books, Look
 from tallystick.node.books.time_zones import UTC
@@ -61,4 +65,26 @@ async def ask(
     **kwargs: P.kwargs,
 ) -> T:
     """Return `work(look, …)`, read from one state of the books. It is at least as new as the `min_height` of the request."""
-    return await request.app[BOOKS].watch.ask(min_height(request), work, *args, **kwargs)
+    parts, least = request.app[BOOKS], min_height(request)
+    with unknown_while_behind(parts, least):
+        return await parts.watch.ask(least, work, *args, **kwargs)
+
+
+@contextmanager
+def unknown_while_behind(parts: BooksParts, least: int) -> Iterator[None]:
+    """Turn `UnknownAccount` into the retryable NOT_READY while the books service is behind.
+
+    It is behind if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`. A block
+    that it has not indexed may have opened the account.
+    """
+    try:
+        yield
+    except UnknownAccount as unknown:
+        height, age_ms = unknown.as_of.height, parts.now_ms() - unknown.as_of.time_ms
+        if height >= max(1, least) and age_ms <= parts.ready_lag_ms:
+            raise
+        raise Refused(
+            RejectReason.NOT_READY,
+            f"The books service is behind (at block {height}) and does not know this account yet."
+            " Try again in a moment.",
+        ) from None

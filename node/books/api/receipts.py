@@ -7,14 +7,12 @@ from aiohttp import web
 
 from tallystick.network.proofs.document import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.api.ledger_reads import path_bytes
 from tallystick.node.books import asking
 from tallystick.node.books.api.answering import about
 from tallystick.node.books.api.parameters import MIN_HEIGHT, query_of
 from tallystick.node.books.api.parts import ask, viewer_in
-from tallystick.node.books.handing_out import may_have_receipt, receipt_for
+from tallystick.node.books.handing_out import receipt_for
 from tallystick.node.books.places import Place, place_from
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
@@ -43,6 +41,4 @@ async def _receipt(request: web.Request, which: Place | tuple[bytes, bytes]) -> 
 
 def _found(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> tuple[Receipt, AsOf]:
     payment = asking.payment(look, viewer, which)
-    if not may_have_receipt(viewer, payment):
-        raise Refused(RejectReason.FORBIDDEN, "Ask your bank for this receipt.")
     return receipt_for(look, viewer, payment), look.as_of

@@ -21,7 +21,7 @@ from tallystick.node.books.api.table_files import WORKBOOK
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
 _BANKS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-"""Receipts show the payer's totals, so a token that is bound to accounts gets none."""
+"""Statements with proofs are not available to a token that is bound to accounts."""
 _ANYBODY_KNOWN: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}
 
 SEARCH: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
@@ -35,7 +35,7 @@ _FROM = (
     "from",
     "A place: what stands behind it comes first. Or a height: what comes after that block. By default what is new. `Last-Event-ID` counts before it.",
 )
-_RECEIPTS = ("receipts", "true: each event brings its receipt, for banks and supervisors.")
+_RECEIPTS = ("receipts", "true: each event brings its receipt, if the token may read it.")
 _DECIMAL: Final = (
     "decimal",
     "comma or point: CSV as a spreadsheet with this decimal sign opens it.",
@@ -205,7 +205,7 @@ ROUTES: tuple[Route, ...] = (
         "receipt",
         "GET",
         "/v1/receipts/{account}/{id}",
-        _BANKS,
+        READERS,
         "The receipt of a payment of any age, verifiable offline: the same file as from a node.",
         None,
         query=(_LEAST,),
@@ -215,7 +215,7 @@ ROUTES: tuple[Route, ...] = (
         "receipt_at",
         "GET",
         "/v1/receipts/{place}",
-        _BANKS,
+        READERS,
         "The same by its place.",
         None,
         query=(_LEAST,),

@@ -26,7 +26,7 @@ from tallystick.node.api.quotas import Room
 from tallystick.node.books.api import bounds
 from tallystick.node.books.api.events import Followed, Told, events_after, told
 from tallystick.node.books.api.parameters import MIN_HEIGHT, min_height, place_of_stream, query_of
-from tallystick.node.books.api.parts import BOOKS
+from tallystick.node.books.api.parts import BOOKS, unknown_while_behind
 from tallystick.node.books.api.viewers import viewer_of
 from tallystick.node.books.api.watching import AWAY_S, Waiter, Watch
 from tallystick.node.books.places import INDEX_MAX, Place
@@ -103,11 +103,11 @@ async def stream(request: web.Request) -> web.StreamResponse:
     query = query_of(request, frozenset({"from", "receipts", MIN_HEIGHT}))
     account = path_bytes(request, "account", 20) if "account" in request.match_info else None
     about = Followed(viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true")
-    if about.receipts and about.viewer.is_customer:
-        raise Refused(RejectReason.FORBIDDEN, "A token that is bound to accounts gets no receipts.")
     wanted = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
     after = None if wanted is None else place_of_stream(wanted)
-    after = await streams.watch.ask(0, _begin, about, after, min_height(request))
+    least = min_height(request)
+    with unknown_while_behind(request.app[BOOKS], least):
+        after = await streams.watch.ask(0, _begin, about, after, least)
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KIND, "X-Accel-Buffering": "no"})
     if request.method == hdrs.METH_HEAD:
         return web.Response(headers={hdrs.CONTENT_TYPE: KIND})

@@ -12,10 +12,18 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.places import last_of
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
-from tallystick.node.books.views import Asset, Party
+from tallystick.node.books.views import AsOf, Asset, Party
 
 NOBODY: Final = -1
 """The number of an account that the tables do not know."""
+
+
+class UnknownAccount(Refused):
+    """The account did not exist at `as_of`. If a later block opens it, the caller may own it."""
+
+    def __init__(self, reason: RejectReason, detail: str, as_of: AsOf) -> None:
+        super().__init__(reason, detail)
+        self.as_of = as_of
 
 
 @lru_cache(maxsize=4)
@@ -91,10 +99,14 @@ def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
     `Refused(FOREIGN_ACCOUNT)` before a word about whether there is such an account, then `Refused(NOT_FOUND)`.
     """
     found = look.connection.execute(_named(look.tables.accounts), {"named": account}).one_or_none()
-    if not viewer.owns(account, None if found is None else found.participant):
+    participant = None if found is None else found.participant
+    if not viewer.owns(account, participant):
+        if participant is None and viewer.bank is not None:
+            raise UnknownAccount(RejectReason.FOREIGN_ACCOUNT, "", look.as_of)
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
-    if found is None or found.participant is None:
-        raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
+    if found is None or participant is None:
+        missing = "There is no such account on the certified ledger."
+        raise UnknownAccount(RejectReason.NOT_FOUND, missing, look.as_of)
     number: int = found.number
     return number
 

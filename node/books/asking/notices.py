@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, and_, select, true
+from sqlalchemy import ColumnElement, Connection, and_, func, or_, select, true
 
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.faults import Refused
@@ -23,8 +23,8 @@ from tallystick.node.books.asking.wanted import LIMIT_MAX
 from tallystick.node.books.kept.fraud_tables import (
     HEALTH,
     NOTICES,
-    SUPERVISOR,
     TOLD_S,
+    VERDICT_HISTORY,
     VERDICTS,
     Health,
     Reason,
@@ -35,8 +35,11 @@ from tallystick.node.books.places import Place, first_of, last_of, place_at
 from tallystick.node.books.seeing import SEEN, Shown, Viewer
 from tallystick.node.books.snapshot import Look
 from tallystick.node.books.views import KnownPayment, Page
+from tallystick.node.people.authors import reveal
 
 REASONS_MAX: Final = 5
+EARLIER_VERDICTS_MAX: Final = 100
+"""Replaced verdicts that a notice shows for each institution. The database keeps all of them."""
 SEARCHED_MAX: Final = 10_000
 """High notices that one answer looks at, before it says how far it came."""
 SILENT_MS: Final = 6 * TOLD_S * 1000
@@ -184,12 +187,13 @@ def _high(viewer: Viewer) -> list[ColumnElement[bool]]:
 def _fits(viewer: Viewer, wanted: WantedNotices) -> ColumnElement[bool]:
     if wanted.judged is None:
         return true()
-    said = VERDICTS.c
-    own = and_(said.position == NOTICES.c.position, said.house == house_of(viewer))
-    if wanted.judged_before_ms is not None:
-        own = and_(own, said.said_ms < wanted.judged_before_ms)
-    is_judged = select(said.position).where(own).exists()
-    return is_judged if wanted.judged else ~is_judged
+    judged = []
+    for said in (VERDICTS.c, VERDICT_HISTORY.c):
+        own = and_(said.position == NOTICES.c.position, said.house == house_of(viewer))
+        if wanted.judged_before_ms is not None:
+            own = and_(own, said.said_ms < wanted.judged_before_ms)
+        judged.append(select(said.position).where(own).exists())
+    return or_(*judged) if wanted.judged else ~or_(*judged)
 
 
 def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notice]:
@@ -202,11 +206,13 @@ def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notic
         if each.waited is not None and each.waited.ended is not None
     }
     ended, said = payments_at(look, viewer, set(ends.values())), _verdicts(look, positions)
+    earlier = _earlier_verdicts(look, {position for position, _ in said})
     for row in rows:
         of = found.get(row.position)
         if of is None or not _may_see(viewer, of):
             continue
         bank = of.payer.participant
+        own, banks = (row.position, house_of(viewer)), (row.position, bank)
         yield Notice(
             payment=of,
             ended=ended.get(ends.get(row.position, -1)),
@@ -214,8 +220,10 @@ def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notic
             is_high=row.is_high,
             model=row.model,
             reasons=_reasons(viewer, of, _REASONS.decode(row.reasons)),
-            verdict=said.get((row.position, SUPERVISOR if viewer.everything else bank)),
-            bank_verdict=said.get((row.position, bank)) if viewer.everything else None,
+            verdict=said.get(own),
+            bank_verdict=said.get(banks) if viewer.everything else None,
+            earlier_verdicts=tuple(earlier.get(own, ())),
+            earlier_bank_verdicts=tuple(earlier.get(banks, ())) if viewer.everything else (),
         )
 
 
@@ -229,6 +237,26 @@ def _reasons(viewer: Viewer, of: KnownPayment, reasons: Iterable[Reason]) -> tup
     is_own = of.payee is not None and viewer.owns(of.payee.account, of.payee.participant)
     texts = (OF_ANOTHER_BANK if each.is_of_payee and not is_own else each.text for each in reasons)
     return tuple(dict.fromkeys(texts))[:REASONS_MAX]
+
+
+def _earlier_verdicts(
+    look: Look, positions: set[int]
+) -> Mapping[tuple[int, int | None], Sequence[Verdict]]:
+    """Return the replaced verdicts by `(position, house)`, newest first."""
+    if not positions:
+        return {}
+    rows = VERDICT_HISTORY.c
+    group, newest_first = (rows.position, rows.house), rows.number.desc()
+    age = func.row_number().over(partition_by=group, order_by=newest_first).label("age")
+    ranked = select(VERDICT_HISTORY, age).where(rows.position.in_(sorted(positions))).subquery()
+    newest = select(ranked).where(ranked.c.age <= EARLIER_VERDICTS_MAX).order_by(ranked.c.age)
+    found: dict[tuple[int, int | None], list[Verdict]] = {}
+    replaced = look.connection.execute(newest).all()
+    name = reveal(look.vault, (row.author for row in replaced))
+    for row in replaced:
+        verdict = Verdict(row.is_fraud, name[row.author], row.said_ms)
+        found.setdefault((row.position, row.house), []).append(verdict)
+    return found
 
 
 def _verdicts(look: Look, positions: set[int]) -> Mapping[tuple[int, int | None], Verdict]:

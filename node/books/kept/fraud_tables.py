@@ -50,6 +50,24 @@ VERDICTS: Final = Table(
 """Whether a person found a payment to be fraud; training learns from it. `house`: the payer's bank, or `SUPERVISOR`. Each has one word, its newest."""
 Index("fraud_verdicts_said", VERDICTS.c.house, VERDICTS.c.said_ms)
 
+VERDICT_HISTORY: Final = Table(
+    "fraud_verdict_history",
+    KEPT,
+    Column("number", Number, primary_key=True, autoincrement=True),
+    Column("position", Number, nullable=False),
+    Column("house", Number, nullable=False),
+    Column("is_fraud", Boolean, nullable=False),
+    Column("author", String(160), nullable=False),
+    Column("said_ms", Number, nullable=False),
+)
+"""Rows of `VERDICTS` that a later verdict replaced, in the order of `number`. Training ignores them."""
+Index(
+    "fraud_verdict_history_of",
+    VERDICT_HISTORY.c.position,
+    VERDICT_HISTORY.c.house,
+    VERDICT_HISTORY.c.number,
+)
+
 STRETCHES: Final = Table(
     "fraud_stretches",
     KEPT,

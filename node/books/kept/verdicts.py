@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, delete, insert, inspect, select
 
-from tallystick.node.books.kept.fraud_tables import SUPERVISOR, VERDICTS
+from tallystick.node.books.kept.fraud_tables import SUPERVISOR, VERDICT_HISTORY, VERDICTS
 from tallystick.node.books.seeing import Viewer
 
 AUTHOR_MAX: Final = 160
@@ -43,10 +43,14 @@ def verdicts(connection: Connection) -> list[Said]:
 
 
 def say(connection: Connection, said: Said, author: str, now_ms: int) -> None:
-    """Keep a verdict in place of what its house has said of the payment before."""
+    """Store a verdict. The previous one of the same institution moves to `VERDICT_HISTORY`."""
     rows = VERDICTS.c
-    connection.execute(
-        delete(VERDICTS).where(rows.position == said.position, rows.house == said.house)
-    )
+    replaced = connection.execute(
+        delete(VERDICTS)
+        .where(rows.position == said.position, rows.house == said.house)
+        .returning(*rows)
+    ).one_or_none()
+    if replaced is not None:
+        connection.execute(insert(VERDICT_HISTORY), replaced._asdict())
     name = author.replace("\0", "")[:AUTHOR_MAX]
     connection.execute(insert(VERDICTS), said._asdict() | {"author": name, "said_ms": now_ms})

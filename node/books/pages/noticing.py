@@ -66,7 +66,7 @@ def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None
 
 def judges(visit: Visit) -> bool:
     """Return whether the visitor may give verdicts."""
-    return may_judge(visit.viewer, submits=_submits(visit))
+    return may_judge(visit.viewer, compliance=visit.identity.compliance)
 
 
 async def judge(visit: Visit) -> web.StreamResponse:
@@ -85,12 +85,10 @@ async def judge(visit: Visit) -> web.StreamResponse:
 
 async def keep_verdict(visit: Visit, place: Place, *, is_fraud: bool) -> None:
     """Keep the visitor's verdict on the payment at a place; see `give_verdict`."""
-    books, submits = visit.pages.books, _submits(visit)
-    await give_verdict(books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, submits=submits)
-
-
-def _submits(visit: Visit) -> bool:
-    return bool(visit.identity.token) or visit.identity.too_long
+    books, compliance = visit.pages.books, visit.identity.compliance
+    await give_verdict(
+        books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance
+    )
 
 
 def _by_payer(found: Iterable[Notice]) -> Payers:

@@ -7,9 +7,7 @@ from aiohttp import hdrs, web
 from tallystick.network.proofs.document import receipt_to_bytes
 from tallystick.network.proofs.payment import uetr_of
 from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Change
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.node.books.api.parts import ask
@@ -68,10 +66,7 @@ async def receipt(visit: Visit) -> web.StreamResponse:
 
 
 def _receipt(look: Look, viewer: Viewer, place: Place) -> Receipt:
-    found = payment(look, viewer, place)
-    if not may_have_receipt(viewer, found):
-        raise Refused(RejectReason.FORBIDDEN, "Its receipt is for the banks of payer and payee.")
-    return receipt_for(look, viewer, found)
+    return receipt_for(look, viewer, payment(look, viewer, place))
 
 
 class _Page(NamedTuple):

@@ -62,6 +62,8 @@ class Identity:
     """What that issuer might give when he signed in. With other powers, he signs in again."""
     too_long: bool = False
     """Whether the token is missing because no browser would keep it."""
+    compliance: bool = False
+    """Whether the token has the scope `compliance`."""
 
 
 class Sessions:

@@ -68,6 +68,7 @@ def identity_of(
         token if Scope.SUBMIT in principal.scopes else "",
         principal.issuer,
         principal.powers,
+        compliance=Scope.COMPLIANCE in principal.scopes,
     )
 
 

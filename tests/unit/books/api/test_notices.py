@@ -52,11 +52,14 @@ def test_notices_come_in_pages_with_how_the_service_goes(stage):
 
 
 def test_a_verdict_stands_beside_its_notice(stage):
-    said = Verdict.model_validate_json(judge(stage, stage.token("read:own submit", ALDER)).body)
+    officer = stage.token("read:own compliance", ALDER)
+    first = Verdict.model_validate_json(judge(stage, officer, False).body)
+    said = Verdict.model_validate_json(judge(stage, officer).body)
     notice = OneNotice.model_validate_json(
         stage.get(f"/v1/notices/{ABROAD}", stage.supervisor).body
     )
     assert (said.is_fraud, notice.bank_verdict, notice.verdict) == (True, said, None)
+    assert (notice.earlier_bank_verdicts, notice.earlier_verdicts) == ([first], [])
     assert notice.reasons[0] == NEW_PAYEES
     assert scores(stage, "judged=true") == [8_750]
     assert 8_750 not in scores(stage, "judged=false")
@@ -64,12 +67,12 @@ def test_a_verdict_stands_beside_its_notice(stage):
 
 def test_who_may_not_judge_is_refused(stage):
     bound = stage.token(
-        "read:own read:accounts submit", ALDER, accounts=[STORY.alice.account.hex()]
+        "read:own read:accounts compliance", ALDER, accounts=[STORY.alice.account.hex()]
     )
-    assert judge(stage, stage.bank(STORY.alice)).status == 403
+    assert judge(stage, stage.token("read:own submit", ALDER)).status == 403
     assert judge(stage, bound).status == 403
-    assert judge(stage, stage.token("read:own submit", BIRCH)).status == 404
-    assert judge(stage, stage.supervisor, "no").status == 400
+    assert judge(stage, stage.token("read:own compliance", BIRCH)).status == 404
+    assert judge(stage, stage.token("read:all compliance"), "no").status == 400
     assert scores(stage, "judged=true") == []
     assert stage.get("/v1/notices", bound).document["notices"] == []
     for token in (bound, stage.bank(STORY.bob)):

@@ -63,9 +63,11 @@ def listed(ask, viewer, **wanted):
     return names(ask(notices, viewer, WantedNotices(**wanted)).lines)
 
 
-def judge(filled, viewer, name, is_fraud, at_ms=NOW_MS, submits=True):
+def judge(filled, viewer, name, is_fraud, at_ms=NOW_MS, compliance=True):
     place = STORY.place(name)
-    filled.run(give_verdict(filled.books, viewer, place, at_ms, is_fraud=is_fraud, submits=submits))
+    filled.run(
+        give_verdict(filled.books, viewer, place, at_ms, is_fraud=is_fraud, compliance=compliance)
+    )
 
 
 def test_a_notice_is_for_the_payers_bank_and_the_supervisor(ask):
@@ -133,7 +135,7 @@ def test_each_house_has_one_word_and_a_bank_takes_nothing_off_the_supervisors_li
     assert listed(ask, ALDER_BANK, judged=True) == ["abroad"]
     assert "abroad" not in listed(ask, ALDER_BANK, judged=False)
     assert "abroad" in listed(ask, EVERYTHING, judged=False)
-    judge(filled, EVERYTHING, "abroad", True, submits=False)
+    judge(filled, EVERYTHING, "abroad", True)
     place = STORY.place("abroad")
     ours, his = (ask(notice_at, viewer, place) for viewer in (ALDER_BANK, EVERYTHING))
     assert (ours.verdict, ours.bank_verdict) == (Verdict(False, "carl", NOW_MS), None)
@@ -142,9 +144,27 @@ def test_each_house_has_one_word_and_a_bank_takes_nothing_off_the_supervisors_li
     assert kept == [(place.position, SUPERVISOR, True), (place.position, ALDER, False)]
 
 
-def test_who_only_reads_for_a_bank_gives_no_verdict(filled):
-    with pytest.raises(Refused, match="submit"):
-        judge(filled, ALDER_BANK, "abroad", True, submits=False)
+@pytest.mark.parametrize("viewer", [ALDER_BANK, EVERYTHING])
+def test_a_verdict_requires_the_scope_compliance(filled, viewer):
+    with pytest.raises(Refused, match="compliance"):
+        judge(filled, viewer, "abroad", True, compliance=False)
+
+
+def test_a_changed_verdict_keeps_its_history_and_a_bank_sees_only_its_own(filled, ask, monkeypatch):
+    for number, is_fraud in enumerate((True, False, True)):
+        judge(
+            filled, replace(ALDER_BANK, name=f"token:officer {number}"), "abroad", is_fraud, number
+        )
+    judge(filled, EVERYTHING, "abroad", False, 7)
+    judge(filled, EVERYTHING, "abroad", True, 8)
+    place = STORY.place("abroad")
+    bank, supervisor = (ask(notice_at, viewer, place) for viewer in (ALDER_BANK, EVERYTHING))
+    earlier = (Verdict(False, "officer 1", 1), Verdict(True, "officer 0", 0))
+    assert (bank.earlier_verdicts, bank.earlier_bank_verdicts) == (earlier, ())
+    assert supervisor.earlier_verdicts == (Verdict(False, "sue", 7),)
+    assert supervisor.earlier_bank_verdicts == earlier
+    monkeypatch.setattr(questions, "EARLIER_VERDICTS_MAX", 1)
+    assert ask(notice_at, ALDER_BANK, place).earlier_verdicts == earlier[:1]
 
 
 def test_a_name_longer_than_its_column_is_cut(filled, ask):
@@ -161,6 +181,8 @@ def test_a_day_that_is_over_is_as_it_was(filled, ask):
     assert (ask(then, False), ask(then, True)) == (["yesterday"], [])
     assert names(ask(judged_between, ALDER_BANK, MIDNIGHT_MS, NOW_MS, 10)) == ["yesterday"]
     judge(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS - 1)
+    assert (ask(then, False), ask(then, True)) == ([], ["yesterday"])
+    judge(filled, ALDER_BANK, "yesterday", False, NOW_MS)  # a later change does not reopen it
     assert (ask(then, False), ask(then, True)) == ([], ["yesterday"])
     assert listed(ask, ALDER_BANK, from_ms=MIDNIGHT_MS) == ALDERS[:-1]
     assert listed(ask, ALDER_BANK, to_ms=MIDNIGHT_MS) == ["yesterday"]
@@ -181,7 +203,8 @@ def test_pages_and_searches_that_stop_early_lose_nothing(filled, ask, monkeypatc
 
 @pytest.mark.parametrize("viewer", [ALDER_BANK, EVERYTHING])
 def test_no_question_reads_all_notices_or_verdicts(ask, monkeypatch, viewer):
-    monkeypatch.setattr(test_plans, "LARGE", (*test_plans.LARGE, NOTICES.name, VERDICTS.name))
+    large = (*test_plans.LARGE, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
+    monkeypatch.setattr(test_plans, "LARGE", large)
     assert ask(test_plans.whole_reads, notices, (viewer, WantedNotices(judged=False))) == []
     assert ask(test_plans.whole_reads, judged_between, (viewer, 0, NOW_MS, 10)) == []
     assert ask(test_plans.whole_reads, notice_at, (viewer, STORY.place("settled later"))) == []

@@ -68,7 +68,7 @@ def noticed(stage):
 
 @pytest.fixture(scope="module")
 def officer(stage):
-    return Visitor(stage).signed_in(stage.token("read:own submit", ALDER, sub="<anna>"))
+    return Visitor(stage).signed_in(stage.token("read:own submit compliance", ALDER, sub="<anna>"))
 
 
 def write(stage, work, **more):
@@ -112,6 +112,7 @@ def test_a_verdict_moves_a_payment_behind_the_open_ones_and_can_be_changed(stage
     assert "1 payment looks odd" in before.text
     judge(officer, "yesterday", "no")
     assert kept(stage) == [(STORY.place("yesterday").position, ALDER, False)]
+    assert "Earlier verdicts (1) Fraud <anna>" in officer.open("/compliance").text
 
 
 def test_a_long_list_leads_on_to_the_earlier_ones(officer, monkeypatch):
@@ -123,8 +124,8 @@ def test_a_long_list_leads_on_to_the_earlier_ones(officer, monkeypatch):
 
 
 def test_no_verdict_without_our_form_the_right_or_an_answer(stage, officer):
-    reader = Visitor(stage).signed_in(stage.bank(STORY.alice))
-    payees_bank = Visitor(stage).signed_in(stage.token("read:own submit", BIRCH))
+    reader = Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
+    payees_bank = Visitor(stage).signed_in(stage.token("read:own compliance", BIRCH))
     assert "/verdict" not in reader.open("/compliance").html
     assert judge(reader, "abroad", "yes").status == 403
     assert judge(payees_bank, "abroad", "yes").status == 404
