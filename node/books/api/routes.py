@@ -17,6 +17,7 @@ from tallystick.node.books.api.kept_routes import KEPT_ROUTES
 from tallystick.node.books.api.notices_routes import NOTICES_ROUTES
 from tallystick.node.books.api.parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
 from tallystick.node.books.api.payees_routes import PAYEES_ROUTES
+from tallystick.node.books.api.requests_routes import REQUESTS_ROUTES
 from tallystick.node.books.api.table_files import WORKBOOK
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
@@ -284,6 +285,7 @@ ROUTES: tuple[Route, ...] = (
     *KEPT_ROUTES,
     *NOTICES_ROUTES,
     *PAYEES_ROUTES,
+    *REQUESTS_ROUTES,
 )
 
 _PLACE = "^[0-9]{1,13}-[0-9]{1,7}$"
@@ -295,6 +297,7 @@ _PAYEE = "^[0-9a-fA-F]{32}$"
 _PATH: Final[Mapping[str, str]] = {
     "account": _ACCOUNT,
     "id": "^(0x)?[0-9a-fA-F]{64}$",
+    "commitment": "^(0x)?[0-9a-fA-F]{64}$",
     "place": _PLACE,
     "number": "^[0-9]{1,9}$",
     "payee": _PAYEE,
