@@ -264,7 +264,9 @@ def _verdicts(look: Look, positions: set[int]) -> Mapping[tuple[int, int | None]
     if not positions:
         return {}
     asked = select(VERDICTS).where(VERDICTS.c.position.in_(sorted(positions)))
+    rows = look.connection.execute(asked).all()
+    name = reveal(look.vault, (row.author for row in rows))
     return {
-        (row.position, row.house): Verdict(row.is_fraud, row.author, row.said_ms)
-        for row in look.connection.execute(asked)
+        (row.position, row.house): Verdict(row.is_fraud, name[row.author], row.said_ms)
+        for row in rows
     }
