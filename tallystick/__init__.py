@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.document import absence_to_bytes, receipt_to_bytes
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verdict import Verdict
-    from tallystick.network.proofs.verify import verify_receipt
     from tallystick.network.wire.genesis import Genesis
     from tallystick.wallet import errors
     from tallystick.wallet.app_token import AppToken
@@ -41,11 +40,12 @@ if TYPE_CHECKING:
         Untrusted,
         WalletError,
     )
-    from tallystick.wallet.evidence import absence_from_bytes, receipt_from_bytes
+    from tallystick.wallet.evidence import absence_from_bytes, receipt_from_bytes, verify_receipt
     from tallystick.wallet.history.entries import Entry, Statement
     from tallystick.wallet.network_file import NetworkFile, load_genesis
     from tallystick.wallet.node_reader import Balance
     from tallystick.wallet.request_ids import request_id
+    from tallystick.wallet.request_status import RequestState, RequestStatus
     from tallystick.wallet.signers import LocalSigner, Signer
 
 _HOMES = {
@@ -53,7 +53,6 @@ _HOMES = {
     "tallystick.network.proofs.document": ("absence_to_bytes", "receipt_to_bytes"),
     "tallystick.network.proofs.receipts": ("Receipt",),
     "tallystick.network.proofs.verdict": ("Verdict",),
-    "tallystick.network.proofs.verify": ("verify_receipt",),
     "tallystick.network.wire.genesis": ("Genesis",),
     "tallystick.wallet.app_token": ("AppToken",),
     "tallystick.wallet.blocking": ("BlockingWallet",),
@@ -77,11 +76,12 @@ _HOMES = {
         "Untrusted",
         "WalletError",
     ),
-    "tallystick.wallet.evidence": ("absence_from_bytes", "receipt_from_bytes"),
+    "tallystick.wallet.evidence": ("absence_from_bytes", "receipt_from_bytes", "verify_receipt"),
     "tallystick.wallet.history.entries": ("Entry", "Statement"),
     "tallystick.wallet.network_file": ("NetworkFile", "load_genesis"),
     "tallystick.wallet.node_reader": ("Balance",),
     "tallystick.wallet.request_ids": ("request_id",),
+    "tallystick.wallet.request_status": ("RequestState", "RequestStatus"),
     "tallystick.wallet.signers": ("LocalSigner", "Signer"),
 }
 """Module → the names that it lends to the face."""
@@ -114,6 +114,8 @@ __all__ = [
     "Receipt",
     "Received",
     "Rejected",
+    "RequestState",
+    "RequestStatus",
     "RequestVerdict",
     "Settled",
     "Signer",

@@ -31,6 +31,8 @@ from tallystick.contracts.levels import NEWEST
 from tallystick.network.wire.faults import present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId
+from tallystick.node.api.tokens import Scope
+from tallystick.node.cli.founding import tokens
 from tallystick.node.cli.founding.founding import USUAL_PARAMETERS, Plan, found
 from tallystick.node.compose import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
@@ -38,6 +40,7 @@ from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.build import Terms
 from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.inputs import account_from
 from tallystick.wallet.levels import CATCH_UP_S
 from tallystick.wallet.network_file import NetworkFile
 from tallystick.wallet.signers import LocalSigner, Signer
@@ -171,6 +174,14 @@ class RunningNetwork:
     def token(self, participant: str) -> str:
         """A bearer token for any node's API; "regulator" has one that reads everything."""
         return (self.folder / "tokens" / f"{participant}.jwt").read_text("utf-8").strip()
+
+    def account_token(self, participant: str, account: AccountId | str) -> str:
+        """Issue a token that can pay from and read one account of a participant, for one day."""
+        genesis, bound = self.file.genesis, account_from(account).hex()
+        bank = next(each.id for each in genesis.participants if each.name == participant)
+        scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
+        key, expires_s = tokens.load_issuer(self.folder / "tokens"), int(time.time()) + 86_400
+        return tokens.issue(key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound])
 
     def account(self, participant: str) -> AccountId:
         """A participant's root account."""

@@ -33,6 +33,7 @@ from tallystick.wallet.levels import NetworkLevel
 from tallystick.wallet.loop_thread import LoopThread, told_to_caller
 from tallystick.wallet.network_file import NetworkFile
 from tallystick.wallet.node_reader import Balance, NodeStatus
+from tallystick.wallet.request_status import RequestStatus
 from tallystick.wallet.requesting import Until
 from tallystick.wallet.retrying import Wait
 
@@ -406,6 +407,18 @@ class BlockingWallet(BlockingDeciding):
             self.wallet.refund(
                 payment, amount, name=name, request=request, timeout_s=timeout_s, may_wait=may_wait
             )
+        )
+
+    def request_status(
+        self,
+        request: PaymentRequest | str,
+        *,
+        receipts: bool = True,
+        timeout_s: float | None = None,
+    ) -> RequestStatus:
+        """Return the state of an order. See `Wallet.request_status`."""
+        return self._run(
+            self.wallet.request_status(request, receipts=receipts, timeout_s=timeout_s)
         )
 
     def sign_badge(

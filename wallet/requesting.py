@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.history.entries import Entry
+    from tallystick.wallet.request_status import RequestStatus
     from tallystick.wallet.settling_requests import Settling
 
 Until = datetime | timedelta | None
@@ -183,7 +184,7 @@ class Requesting(Governing):
         part, such as "line-1". Under one name nothing is given back twice, however often this is called; without one there is one refund.
         `request`: the one that was paid, if this wallet does not know it (`expect`); a name needs it, so that nobody can guess it from the
         ledger. Of a payment without a request, members of the network can test guesses of a name: let it say nothing.
-        Whom to pay back and how much came in is read from the payment's receipt; for a token that is bound to single accounts it is the books' word.
+        Whom to pay back and how much came in is read from the payment's receipt; if the token gets none (protocol level 1), the books service is trusted.
         `may_wait`: if a rule objects, the refund is held for manual review and the call returns
         `Interim`. A held refund counts against the refundable amount.
         Raises `RefundTooLarge` if the amount exceeds what is left.
@@ -194,6 +195,45 @@ class Requesting(Governing):
         return await refund(
             cast("Settling", self), payment, amount, name, known, timeout_s, may_wait
         )
+
+    async def request_status(
+        self,
+        request: PaymentRequest | str,
+        *,
+        receipts: bool = True,
+        timeout_s: float | None = None,
+    ) -> "RequestStatus":
+        """Return the state of an order: open, processing, paid, refunding, refunded or expired.
+
+        The result depends only on the ledger, so all workers get the same one, also after a restore
+        of the application's database.
+
+        Args:
+            request: A request of this wallet's account, or its text.
+            receipts: Whether to verify each payment against its receipt.
+            timeout_s: How long to retry each lookup of a refund.
+
+        Returns:
+            The state, the paid, refunded and refundable amounts, and the request's payments.
+
+        Raises:
+            NotSent: The request belongs to another account or network.
+            NotTaken: With NOT_READY, if the books service lags behind the ledger. Retry later.
+            Unreachable: The books service or too many nodes do not respond.
+            Untrusted: The books service listed a payment that its receipt does not prove.
+        """
+        from tallystick.wallet.request_status import request_status
+
+        self._check_open()
+        found = PaymentRequest.read(request) if isinstance(request, str) else request
+        if found.chain != self.terms.chain:
+            raise NotSent(RejectReason.WRONG_CHAIN, "the request is for another network")
+        if found.payee != self.account:
+            detail = (
+                f"the request belongs to account {found.payee.hex()}; use a wallet of that account"
+            )
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        return await request_status(cast("Settling", self), self.expect(found), receipts, timeout_s)
 
     def sign_badge(
         self,

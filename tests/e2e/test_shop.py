@@ -52,6 +52,7 @@ SEEN = "h1 => [h1.innerText, location.href, document.querySelector('a')?.getAttr
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     with running_network(tmp_path_factory.mktemp("shop") / "network") as running:
+        running.raise_level()
         running.start_books()
         running.fund(running.account("bank-a"), "50.00")
         yield running
@@ -132,7 +133,7 @@ def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
                         tab.wait_for_url("**/orders/*", timeout=2_000)
             raise AssertionError(f"{shows!r} never came; the shop has died {len(deaths)} times")
 
-        order, link = until("Buy tea", "waits for your payment")
+        order, link = until("Buy tea", "is open")
         with ThreadPoolExecutor(1) as customer:  # Playwright has an event loop in this thread
             assert customer.submit(pay, network, link).result()
         until("Pay nothing more", "is paid", order)

@@ -29,6 +29,7 @@ from tallystick.wallet.cli import (
     iso,
     keys,
     members,
+    orders,
     pay,
     payees,
     receipts,
@@ -54,6 +55,7 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(payees.app, name="payees")
     app.command("pay")(pay.pay)
     app.command("request")(requests.request)
+    app.command("request-status")(orders.request_status)
     app.command("refund")(requests.refund)
     app.command("change")(changes.change)
     app.command("issue")(accounts.issue)

@@ -152,6 +152,10 @@ def verify(
         str | None, typer.Option(metavar="ID", help="Under which id: hex, a UETR or a reference.")
     ] = None,
     json: Json = False,
+    request: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="The payment request that it must pay, or its file."),
+    ] = None,
 ) -> None:
     """Check a receipt, a proof of non-settlement, a statement with proofs or a payment's message with its proof against the genesis file alone,
     step by step, without a network.
@@ -175,7 +179,9 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.cli.proven_messages import verify_saved_message
     from tallystick.wallet.cli.proven_statements import is_statement, verify_saved_statement
+    from tallystick.wallet.cli.requests import text_of
     from tallystick.wallet.errors import Untrusted
+    from tallystick.wallet.evidence import matched_to_request
 
     with telling(json):
         document = genesis_at(genesis)
@@ -185,6 +191,12 @@ def verify(
         except BadFile as unreadable:
             fail(unreadable, json, EXIT_NOT_VERIFIED)
         try:
+            if request is not None and (
+                is_statement(content) or is_message_proof(content) or is_absence(content)
+            ):
+                raise typer.BadParameter(
+                    f"--request requires a receipt, and {file} is another proof"
+                )
             if is_statement(content):
                 raise typer.Exit(verify_saved_statement(content, document, json))
             if is_message_proof(content):
@@ -202,6 +214,8 @@ def verify(
             error = Untrusted(f"{file} cannot be read as a receipt: {refused.detail}", hint=hint)
             fail(error, json, EXIT_NOT_VERIFIED)
         verdict = verifier.expected(verifier.receipt(receipt), expected)
+        if request is not None:
+            verdict = matched_to_request(verdict, receipt, text_of(request))
         show_verdict(verdict, receipt, Terms.of(document), json)
     raise typer.Exit(verdict.exit_code)
 

@@ -59,7 +59,7 @@ def show_verdict(
         return
     show_checks(verdict.checks)
     if verdict.failed is not None:
-        other = verdict.failed.name in ("settled", *Expected.__slots__)
+        other = verdict.failed.name in ("settled", "request", *Expected.__slots__)
         why = (
             "it is genuine, and not of the payment that you expect"
             if other

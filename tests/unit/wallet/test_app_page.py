@@ -23,6 +23,7 @@ def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
     (tmp_path / "test_receipt.py").write_text(RECEIPT_TEST, "utf-8")
     (tmp_path / "test_till.py").write_text(TILL_TEST, "utf-8")
     (tmp_path / "test_shop_again.py").write_text(SHOP_TEST, "utf-8")
+    (tmp_path / "test_workers.py").write_text(WORKERS_TEST, "utf-8")
     ports = f"import tallystick.testing as t; t.PORTS = range({testing.PORTS.start}, {testing.PORTS.stop})\n"
     (tmp_path / "ports.py").write_text(ports, "utf-8")
     done = subprocess.run(
@@ -34,7 +35,7 @@ def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
         check=False,
     )  # fmt: skip
     assert len(files["shop.py"].splitlines()) < 100
-    assert "4 passed" in done.stdout, done.stdout + done.stderr
+    assert "5 passed" in done.stdout, done.stdout + done.stderr
 
 
 RECEIPT_TEST = """
@@ -103,9 +104,87 @@ async def twice(network, home):
 """
 
 
+WORKERS_TEST = """
+import asyncio
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+from open_shop import open_shop
+from shop import RETURNED, Shop
+
+from tallystick import Wallet
+from tallystick.errors import Denied
+from tallystick.testing import free_base_port
+
+
+def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallystick_network, tmp_path):
+    tallystick_network.raise_level()
+    tallystick_network.start_books()
+    asyncio.run(asyncio.wait_for(sell(tallystick_network, tmp_path), 120))
+
+
+@asynccontextmanager
+async def worker(network, home, account, key):
+    async with Wallet.connect(network.folder, key, account, (home / "shop.jwt").read_text()) as wallet:
+        shop, handled = Shop(wallet, home), asyncio.Queue()
+        handle = shop.handle
+
+        async def handle_and_report(payment):
+            await handle(payment)
+            handled.put_nowait(payment.place)
+
+        shop.handle, shop.handled = handle_and_report, handled
+        serving = asyncio.create_task(shop.serve(free_base_port(1)))
+        yield shop
+        assert not serving.done()
+        serving.cancel()
+        await asyncio.wait([serving])
+        shop.db.close()
+
+
+async def sell(network, home):
+    account, key = await open_shop(network.folder, home, "a long password")
+    async with worker(network, home, account, key) as one, worker(network, home, account, key) as two:
+        with pytest.raises(Denied):
+            await one.wallet.balance(network.account("bank-b"))
+        request = one.wallet.request("9.00", "USD", "coffee", badge=one.badge)
+        one.sql("INSERT INTO orders VALUES ('k', ?, ?)", str(request), request.commitment)
+        shutil.copy(home / "shop.db", home / "backup.db")
+        for bank in ("bank-a", "bank-d"):  # the second payment is a duplicate
+            network.fund(network.account(bank), "9.00", "USD")
+            async with network.wallet(bank) as customer:
+                assert await customer.pay_request(request)
+            assert await one.handled.get() == await two.handled.get()
+        assert len(one.sql("SELECT * FROM parcels")) == 1
+        one.sql(RETURNED, "k")
+        await asyncio.gather(one.refund_owed(), two.refund_owed())
+        assert one.sql("SELECT * FROM owed") == []
+
+    shutil.copy(home / "backup.db", home / "shop.db")
+    async with worker(network, home, account, key) as restored:
+        await restored.handled.get()
+        await restored.handled.get()
+        assert restored.sql("SELECT * FROM parcels") == []
+        await restored.refund_owed()
+        assert restored.sql("SELECT * FROM owed") == []
+        assert [str(each.moved) for each in await restored.wallet.history(status="settled")] == ["-9.00", "-9.00", "9.00", "9.00"]
+"""
+
+
 @pytest.mark.parametrize(
     "name",
-    ["fund", "open_account", "wallet", "blocking_wallet", "stop_node", "start_node", "start_books"],
+    [
+        "fund",
+        "open_account",
+        "account_token",
+        "raise_level",
+        "wallet",
+        "blocking_wallet",
+        "stop_node",
+        "start_node",
+        "start_books",
+    ],
 )
 def test_what_the_page_says_of_a_test_network_is_there(name: str) -> None:
     assert callable(getattr(testing.RunningNetwork, name))

@@ -206,11 +206,11 @@ async def test_a_shop_that_opens_begins_with_its_accounts_first_payment(alice):
         assert (await anext(payments)).id == first.id
 
 
-async def test_a_token_of_one_account_gets_payments_without_receipts(stage, day):
+async def test_at_level_1_a_token_of_one_account_gets_payments_without_receipts(stage, day):
     token = stage.customer(day.alice)
     async with Wallet(network_of(stage), None, day.alice.account, token) as wallet:
-        with pytest.raises(Denied):
-            await anext(wallet.incoming(after="0-0"))
+        with pytest.raises(Denied, match="no receipt"):  # it would show the payer's totals
+            _ = [each async for each in wallet.incoming(after="0-0")]
         payment = await anext(wallet.incoming(after="0-0", receipts=False))
         assert payment.receipt is None
         assert payment.moved > 0
@@ -254,3 +254,10 @@ async def test_a_wallet_takes_the_proofs_that_the_books_make_of_a_day_that_is_ov
             stage.run(make_proofs(stage.database, town.genesis))
             proven = await wallet.proven_statement("2026-01-05")
     assert [each.closing_minor for each in totals_of(proven)] == [5_00]
+
+
+async def test_every_kind_of_rejection_is_verified_against_its_receipt(alice):
+    verified = await alice.history(limit=200, receipts=True)
+    assert verified == await alice.history(limit=200)
+    assert {"UNKNOWN_ASSET", "SAME_ACCOUNT", "NOT_ISSUER"} <= {each.reason for each in verified}
+    assert all(each.receipt is not None for each in verified)

@@ -1,5 +1,6 @@
 """A request for money as it travels: what the payer can believe of it, and what the payee reads out of a payment."""
 
+import textwrap
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -11,7 +12,7 @@ from msgspec import structs
 from tallystick.network.wire.ids import PaymentId
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.badge import Badge
-from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
+from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, amount_to_pay
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.network_file import EndpointEntry, NetworkFile
@@ -233,3 +234,27 @@ def test_what_is_signed_is_the_same_for_any_wallet_of_ethereums() -> None:
     )  # fmt: skip
     digest = keccak_256(b"\x19" + made.version + made.header + made.body).digest()
     assert NETWORK.digester.badge(SHOP, 3, "Café", 5_000) == digest
+
+
+@pytest.mark.parametrize("width", [7, 40, 72, 1_000])
+@pytest.mark.parametrize("marker", ["", "> ", ">> ", "> > ", "| "])
+@pytest.mark.parametrize("after", ["", " Thanks", "\n\nBest regards\nAnna", "\nBye 2"])
+def test_a_request_is_read_from_a_wrapped_or_quoted_mail(
+    width: int, marker: str, after: str
+) -> None:
+    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
+    lines = ["Please pay", *textwrap.wrap(str(asked), width)]
+    mail = textwrap.indent("\r\n".join(lines) + after, marker)
+    assert PaymentRequest.read(mail) == asked
+    with pytest.raises(NotSent, match="missing or mistyped"):
+        PaymentRequest.read(textwrap.indent("\n".join(lines)[:-3] + after, marker))
+
+
+def test_only_the_verdict_paid_is_true() -> None:
+    assert [each for each in RequestVerdict if each] == [RequestVerdict.PAID]
+
+
+@pytest.mark.parametrize("status", ["rejected", "expired", "held", "unknown", "reversed"])
+def test_an_entry_that_is_not_settled_pays_no_request(status: str) -> None:
+    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
+    assert asked.verdict(payment(asked, "12.50", status=status)) == "not settled"

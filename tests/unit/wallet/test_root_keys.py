@@ -1,5 +1,7 @@
 """A badge counts by the root keys that its bank has today, as f+1 members name them."""
 
+import asyncio
+
 import pytest
 
 from tallystick.wallet.client import Wallet
@@ -89,3 +91,20 @@ async def test_one_member_alone_cannot_lead_back_to_genesis(world: World) -> Non
         await node.stop()
     with pytest.raises(Unreachable):
         await payer.pay_request(signed_by(OLD, world), timeout_s=0)
+
+
+async def test_concurrent_calls_share_one_query_while_a_node_is_down(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    payer = await payer_of(world, *[OLD] * 4)
+    await world.nodes[0].stop()
+    call, paths = payer.endpoints.call, list[str]()
+
+    async def counted(endpoint, method, path, **how):
+        paths.append(path)
+        return await call(endpoint, method, path, **how)
+
+    monkeypatch.setattr(payer.endpoints, "call", counted)
+    requests = [signed_by(OLD, world, f"order-{number}") for number in range(20)]
+    assert await asyncio.gather(*map(payer.confirm_request, requests)) == requests
+    assert len(paths) < 20

@@ -1,0 +1,115 @@
+"""Entries of a later release stop no reader, and never count as money received."""
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from tallystick.wallet.checking import Checker
+from tallystick.wallet.cli.history import _show, line_of
+from tallystick.wallet.cli.records import _labelled
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.endpoints import PATIENCE
+from tallystick.wallet.history import listening
+from tallystick.wallet.history.entries import Entry
+from tests.books.liar import Liar
+from tests.unit.wallet.test_lying_books import alice, day, folder, liar, stage
+
+__all__ = ["alice", "day", "folder", "liar", "stage"]  # fixtures
+
+LATER = {
+    "status": {"status": "netted", "receipt": {"version": 9}},
+    "no asset": {"asset": None, "exponent": None, "receipt": None},
+    "several amounts": {"moved_minor": ["100", "200"], "receipt": {"version": 9}},
+    "several parties": {"other": [], "receipt": None},
+}
+
+
+async def first_two_credits(wallet: Wallet) -> tuple[Entry, Entry]:
+    lines = await wallet.history(limit=200, newest_first=False)
+    first, second, *_ = (each for each in lines if each.received)
+    return first, second
+
+
+def rewrite(liar: Liar, place: str, fields: dict[str, Any]) -> None:
+    """Make the books service return other fields for the line and the receipt at a position."""
+
+    def lie(path: str, _: Any, told: Any) -> Any:
+        if "lines" in told:
+            return told | {"lines": [lie(path, None, each) for each in told["lines"]]}
+        if path.endswith(f"/v1/receipts/{place}") and "receipt" in fields:
+            return {"version": 9}
+        return told | fields if told.get("place") == place else told
+
+    liar.lie = lie
+
+
+@pytest.mark.parametrize("receipts", [True, False])
+@pytest.mark.parametrize("shape", LATER)
+async def test_readers_continue_after_an_entry_of_a_later_release(
+    alice: Wallet, liar: Liar, shape: str, receipts: bool
+) -> None:
+    first, second = await first_two_credits(alice)
+    count = len(await alice.history(limit=200))
+    rewrite(liar, first.place, LATER[shape])
+
+    async with alice.incoming(after="0", receipts=receipts) as payments:
+        assert await anext(payments) == second
+    history = await alice.history(limit=200, receipts=receipts)
+    for entries in (history, (await alice.statement("2026")).entries):
+        assert len(entries) == count
+        (later,) = (each for each in entries if each.place == first.place)
+        assert not later.received
+        assert "upgrade" in line_of(later, json=False)
+    _show(history)
+
+
+@pytest.mark.parametrize("receipts", [True, False])
+@pytest.mark.parametrize("fields", [{"fee": {"minor": "3"}}, {"advice": {"text": "none"}}])
+async def test_new_fields_do_not_hide_an_ordinary_payment(
+    alice: Wallet, liar: Liar, fields: dict[str, Any], receipts: bool
+) -> None:
+    first, _ = await first_two_credits(alice)
+    rewrite(liar, first.place, fields)
+    async with alice.incoming(after="0", receipts=receipts) as payments:
+        assert await anext(payments) == first
+
+
+async def test_a_settled_transaction_of_a_later_kind_is_not_received(
+    alice: Wallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = await first_two_credits(alice)
+    verified = Checker.receipt_of_place
+
+    def later(checker: Checker, node: str, document: object) -> Any:
+        outcome: Any = verified(checker, node, document)
+        if outcome.reference.id != first.id:
+            return outcome
+        receipt = structs.replace(outcome.receipt, transaction=b"\x92\x7f\x00")
+        return replace(outcome, receipt=receipt)
+
+    monkeypatch.setattr(Checker, "receipt_of_place", later)
+    async with alice.incoming(after="0") as payments:
+        assert await anext(payments) == second
+    (entry,) = await alice.history(id=first.id, receipts=True)
+    assert (entry.status, entry.moved, entry.receipt) == ("unknown", 0, None)
+
+
+async def test_events_of_a_later_type_are_only_a_sign_of_life(
+    alice: Wallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def events(*_: object) -> AsyncIterator[tuple[str, bytes, str]]:
+        yield "cycle", b"not JSON", "7-0"
+
+    monkeypatch.setattr(listening, "_events", events)
+    stream = listening.Listening(alice.network.books, alice.endpoints.credentials, PATIENCE)
+    path = f"/v1/accounts/{alice.account.hex()}/stream"
+    assert [each async for each in stream._connected(alice.network.books[0], path)] == [None]
+    assert stream.place == "7-0"
+
+
+def test_a_record_may_have_fewer_or_more_fields_than_names() -> None:
+    assert _labelled(("a", "b"), [1]) == [("a", 1)]
+    assert _labelled(("a",), [1, 2]) == [("a", 1), ("field 2", 2)]
