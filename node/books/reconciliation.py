@@ -63,8 +63,9 @@ class Differences:
         if self.keyless:
             found["missing keys"] = (
                 f"The key database lacks {len(self.keyless):,} of the keys that records in the"
-                " store require. Put back a newer key database, or delete these records with"
-                " `tallystick people repair --discard-unreadable`."
+                " store require. Add them from a newer backup with `tallystick books restore"
+                " --keys-only`, or delete these records with `tallystick people repair"
+                " --discard-unreadable`."
             )
         if self.replaces_store:
             found["new store"] = (
@@ -131,7 +132,7 @@ async def compare(books: Books) -> Differences:
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
-    keyless = await books.database.keep(_referenced_ids)
+    keyless = await books.database.read(_referenced_ids)
     keyless -= await asyncio.to_thread(vault.living, keyless)
     logged = set(await asyncio.to_thread(vault.erased))
     applied = await books.database.keep(store.erased)

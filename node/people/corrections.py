@@ -28,13 +28,16 @@ def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
     """
     entries = sorted((each for each in entries if marks_in(each, marks)), key=lambda each: each.id)
     part_of = {mark: Part({mark}) for entry in entries for mark in marks_in(entry, marks)}
+    aliases = _aliases(marks, entries)
     for entry in sorted(entries, key=_precedence):
         name = name_mark(entry.payee.name)
         parts = [part_of[mark] for mark in marks_in(entry, marks)]
         if entry.ended_ms is not None:
-            parts = [part for part in parts if not part.names or name in part.names]
-        joined = Part({mark for part in parts for mark in part.marks}, {name})
+            parts = [part for part in parts if not part.names or part.names & aliases[name]]
+        joined = Part({mark for part in parts for mark in part.marks})
         joined.names.update(*(part.names for part in parts))
+        if entry.ended_ms is None or not joined.names:
+            joined.names.add(name)
         part_of |= dict.fromkeys(joined.marks, joined)
     found = list(dict.fromkeys(part_of.values())) or [Part(set())]
     found[0].marks |= {mark for mark in marks if mark not in part_of and not mark.startswith(NAME)}
@@ -52,6 +55,18 @@ def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
     name = name_mark(entry.payee.name)
     own = {mark for part in parts if name in part.names for mark in part.marks}
     return next(iter(marks_in(entry, own)), None)
+
+
+def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
+    """Return the equivalents of each name: the same IBAN and account under a new name is a rename."""
+    aliases = {name: {name} for name in (name_mark(each.payee.name) for each in entries)}
+    first_name: dict[tuple[str, ...], str] = {}
+    for entry in entries:
+        own, name = tuple(marks_in(entry, marks)), name_mark(entry.payee.name)
+        if len(own) > 1:
+            same = aliases[name] | aliases[first_name.setdefault(own, name)]
+            aliases |= dict.fromkeys(same, same)
+    return aliases
 
 
 def _precedence(entry: Entry) -> tuple[bool, int]:

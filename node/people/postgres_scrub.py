@@ -24,6 +24,7 @@ _OLDER_THAN: Final = text(
         UNION ALL SELECT 'the snapshot of server process ' || pid, backend_xmin
         FROM pg_stat_activity
         WHERE pid <> pg_backend_pid() AND (datname IS NULL OR datname = current_database())
+            AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
         UNION ALL SELECT 'replication slot ' || slot_name, xmin FROM pg_replication_slots
         UNION ALL SELECT 'prepared transaction ' || gid, transaction FROM pg_prepared_xacts
     ) AS holders

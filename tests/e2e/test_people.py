@@ -70,7 +70,7 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     run(hold)
     assert "Amtsgericht" in run(f"{erase} --yes", 1)
     run(free)
-    assert holding(net.folder) <= {"people-keys.sqlite", "people-keys.sqlite-journal"} != set()
+    assert holding(net.folder) == set()
     assert "--request names him" in run(f"{erase} --yes --request 17/mustermann", 1)
     assert "payees" in run(f"{erase} --yes --json")
     assert "nobody is known" in run(show, 1)
