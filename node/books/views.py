@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Generic, TypeVar
 
-from tallystick.network.proofs.receipts import Finding, Status
+from tallystick.network.proofs.receipts import Finding
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.books.places import Place
+from tallystick.node.books.unknown_entries import EntryStatus
 
 T = TypeVar("T")
 
@@ -59,7 +60,7 @@ class Line:
     """Afterwards."""
     asked_minor: int
     """What the payment was about."""
-    status: Status
+    status: EntryStatus
     reason: RejectReason | None
     cause: int
     """See `network.proofs.receipts.Cause`."""
@@ -86,7 +87,7 @@ class KnownPayment:
     payee: Party | None
     asset: Asset | None
     asked_minor: int | None
-    status: Status
+    status: EntryStatus
     reason: RejectReason | None
     cause: int
     id: bytes

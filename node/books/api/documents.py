@@ -4,7 +4,7 @@ Not here: who may see what. What he may not is None or empty already (`node.book
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -16,8 +16,7 @@ from tallystick.node.books import views
 from tallystick.node.books.api import schemas
 from tallystick.node.books.asking.words import advice_for
 from tallystick.node.books.places import Place
-
-_STATUS: Final = {status: status.name.lower() for status in receipts.Status}
+from tallystick.node.books.unknown_entries import STATUS_NAMES, EntryStatus
 
 
 def json_text(document: Mapping[str, Any]) -> str:
@@ -42,7 +41,7 @@ def payment_document(payment: views.KnownPayment) -> dict[str, Any]:
     """The JSON object of one payment: what `schemas.Payment` describes, in its order."""
     asset, amount = payment.asset, payment.asked_minor
     return _outcome(payment) | {
-        "kind": KIND_NAMES[payment.kind].lower(),
+        "kind": KIND_NAMES.get(payment.kind, "unknown").lower(),
         "payer": _party(payment.payer),
         "payee": _party(payment.payee),
         "asset": None if asset is None else asset.code,
@@ -94,7 +93,7 @@ def _outcome(of: views.Line | views.KnownPayment) -> dict[str, Any]:
     return {
         "place": str(of.place),
         "time_ms": of.time_ms,
-        "status": _STATUS[of.status],
+        "status": STATUS_NAMES[of.status],
         "reason": None if of.reason is None else of.reason.code,
         "advice": _advice(of.reason, of.status),
         "id": of.id.hex(),
@@ -105,7 +104,7 @@ def _outcome(of: views.Line | views.KnownPayment) -> dict[str, Any]:
     }
 
 
-def _advice(reason: RejectReason | None, status: receipts.Status) -> str | None:
+def _advice(reason: RejectReason | None, status: EntryStatus) -> str | None:
     if status is receipts.Status.SETTLED:
         return None
     advice = advice_for(reason, status)

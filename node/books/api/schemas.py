@@ -12,7 +12,7 @@ from tallystick.node.api.schemas import Document, Hex
 
 Minor: TypeAlias = Annotated[str, StringConstraints(pattern=r"^-?[0-9]{1,38}$")]
 PlaceText: TypeAlias = Annotated[str, StringConstraints(pattern=r"^[0-9]{1,13}-[0-9]{1,7}$")]
-StatusName: TypeAlias = Literal["settled", "rejected", "expired", "queued", "held"]
+StatusName: TypeAlias = Literal["settled", "rejected", "expired", "queued", "held", "unknown"]
 KindName: TypeAlias = Literal[
     "open_account",
     "issue",
@@ -26,6 +26,7 @@ KindName: TypeAlias = Literal[
     "decide",
     "attest",
     "appoint",
+    "unknown",
 ]
 
 
