@@ -37,6 +37,15 @@ class Statement:
     """By asset code."""
 
     @property
+    def has_holds(self) -> bool:
+        """Whether funds were reserved or returned, which the list of settled payments omits."""
+        pairs = ((each, self.turnovers[each.asset.code]) for each in self.totals)
+        return any(
+            (totals.in_minor, totals.out_minor) != (settled.received_minor, settled.paid_minor)
+            for totals, settled in pairs
+        )
+
+    @property
     def is_over(self) -> bool:
         """Whether no more blocks can fall into the period."""
         return self.page.as_of.time_ms >= self.period.end_ms

@@ -150,6 +150,7 @@ def test_turnover_counts_only_settled_payments(story, officer):
     day = re.search(r'name="day" type="date" value="([^"]+)"', page.html)[1]
     statement = officer.open(f"{path}/statement?period={day}").text.replace("\u2212", "-")
     assert "0.00 +100,008.00 -5,000.01 -5,000.05 90,007.94" in statement
+    assert "Held payments also change the balance" in statement
 
 
 @pytest.mark.parametrize("accept", ["text/html", "*/*"])
