@@ -94,3 +94,10 @@ def test_a_refusal_shows_the_last_four_digits_and_the_way_out() -> None:
         "a note must not hold the number of a payment card (…1111)"
     )
     assert "4111" not in refused.value.detail
+
+
+def test_a_french_siret_is_not_a_diners_club_card() -> None:
+    for text in ("38012345500012", "30212345000017", "SIRET : 36012345900016"):
+        assert not holds_card_number(text)
+    for card in ("38520000023237", "30569309025904", "36012345900016"):
+        assert holds_card_number(card)

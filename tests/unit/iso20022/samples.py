@@ -75,6 +75,8 @@ BODIES["pacs.004.001.10"] = BODIES["pacs.004.001.09"]
 BODIES["pain.001.001.03"] = (
     BODIES["pain.001.001.09"].replace("BICFI>", "BIC>").replace(f"<Dt>{DAY}</Dt>", DAY)
 )
+WITHOUT_SCHEMA = ("pacs.004.001.10", "pain.001.001.03")
+"""The shared vectors have no schema for these. pyiso20022's classes are generated from them."""
 
 HEADER = (
     f'<AppHdr xmlns="{NAMESPACE}head.001.001.02"><Fr>{agent("FIId", "BANKDEFF")}</Fr><To>{agent("FIId", "BANKFRPP")}</To>'

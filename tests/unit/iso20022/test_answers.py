@@ -10,7 +10,16 @@ from lxml import etree
 from tallystick.network.iso20022 import answers, values
 from tallystick.network.iso20022.answers import Writer
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
-from tests.unit.iso20022.samples import BODIES, HEADER, ORDER, UETR, document, one, with_header
+from tests.unit.iso20022.samples import (
+    BODIES,
+    HEADER,
+    ORDER,
+    UETR,
+    WITHOUT_SCHEMA,
+    document,
+    one,
+    with_header,
+)
 
 NOW = datetime(2026, 12, 24, 10, 30, tzinfo=UTC)
 BY = Writer("BANKFRPP", None, None, "Banque & Fils")
@@ -160,7 +169,8 @@ def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged)
 def test_the_payees_hub_gets_the_payers_document_as_it_is(judged, name: str) -> None:
     for message in (one(document(name)), one(with_header(name))):
         content = answers.passed_on(BY, message.canonical, message.header, NOW, "P-1")
-        judged(content)
+        if name not in WITHOUT_SCHEMA:
+            judged(content)
         [again] = read([content])
         assert again.faults == ()
         assert again.content_hash == message.content_hash

@@ -16,7 +16,7 @@ from tallystick.network.iso20022.formats import Format
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.schemas import Schemas
 from tallystick.network.iso20022.structure import UNBOUNDED, Group
-from tests.unit.iso20022.samples import BODIES, with_header
+from tests.unit.iso20022.samples import BODIES, WITHOUT_SCHEMA, with_header
 
 XS = "{http://www.w3.org/2001/XMLSchema}"
 
@@ -117,10 +117,6 @@ def compare(
     for each in content:
         name = each.get("name")
         compare(schema, each.get("type"), ours.parts[name].content, f"{path}/{name}", seen)
-
-
-WITHOUT_SCHEMA = ("pacs.004.001.10", "pain.001.001.03")
-"""The shared vectors have no schema for these. pyiso20022's classes are generated from them."""
 
 
 @pytest.mark.parametrize("name", WITHOUT_SCHEMA)

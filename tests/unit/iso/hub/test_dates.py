@@ -16,6 +16,7 @@ ZURICH = ZoneInfo("Europe/Zurich")
 NOW = datetime(2027, 1, 29, 0, 30, tzinfo=ZURICH)
 """In UTC it is still the 28th."""
 PAYING = ("pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09")
+PAYING += ("pacs.004.001.10", "pain.001.001.03")
 
 
 def early(text: str) -> str | None:
