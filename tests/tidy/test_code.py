@@ -21,9 +21,9 @@ PURE = (
     "wallet/core",
 )
 LINES_MAX = 480
-"""A file that grows past this has two ideas in it."""
+"""A longer file has two jobs. Docstrings are not counted, so documenting code costs nothing."""
 FUNCTION_LINES_MAX = 60
-"""A function's body with its docstring fits a screen; a command's options may stand above it."""
+"""A function's body fits a screen. Its signature and docstring are not counted."""
 
 BANNED = {
     "eval": "it executes its input",
@@ -115,16 +115,27 @@ def test_every_module_says_what_it_is_for() -> None:
     assert missing == []
 
 
+def docstring_lines(tree: ast.AST) -> int:
+    return sum(
+        node.end_lineno - node.lineno + 1
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Expr)
+        and isinstance(node.value, ast.Constant)
+        and isinstance(node.value.value, str)
+    )
+
+
 def test_files_hold_one_idea_and_functions_fit_a_screen() -> None:
     long_files = []
     long_functions = []
     for path, tree in sources(*PACKAGES, "scripts"):
-        lines = len((ROOT / path).read_text("utf-8").splitlines())
+        lines = len((ROOT / path).read_text("utf-8").splitlines()) - docstring_lines(tree)
         if lines > LINES_MAX:
             long_files.append(f"{path}: {lines} lines")
         for node in ast.walk(tree):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 length = (node.end_lineno or node.lineno) - node.body[0].lineno + 1
+                length -= docstring_lines(node)
                 if length > FUNCTION_LINES_MAX:
                     long_functions.append(f"{path}:{node.lineno} {node.name}: {length} lines")
     assert long_files == []
