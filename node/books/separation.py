@@ -101,7 +101,7 @@ def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | N
     if len(later) != 1:
         return None
     # An entry paid at a bank's own account is not identified by that account.
-    owner = connection.scalar(select(PAYEES.c.person).where(PAYEES.c.id == later[0].id))
+    owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == later[0].id)).one()
     return next(iter(marks_in(later[0], vault.same(owner)[1])), name)
 
 
