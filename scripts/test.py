@@ -3,7 +3,7 @@
 Tests run in two lanes at once. In front, one stage after the other, are those with clocks, sockets and processes, which often wait. Behind
 them, at a low priority, those that only compute take the processor time that is left.
 
-`--services` runs nothing but the tests with real servers beside the network (`tests/services`), and installs these. `--all` runs them and the campaigns as well, as
+`--services` runs nothing but the tests with real servers beside the network (`tests/services`, `tests/lifecycle`), and installs these. `--all` runs them and the campaigns as well, as
 many as begin within `--minutes`; the files of those that are left out are named. `--long` adds the campaigns that are marked `long`.
 """
 
@@ -52,6 +52,8 @@ LOADED = tuple(
     for name in ("amlsim", "kill", "faults", "members", "accidents", "demos", "leader_kills")
 )
 """They settle as much as the machine can, so they run one by one."""
+LIFECYCLE = "tests/lifecycle"
+"""One network for the whole folder, so one worker runs it. With services it uses a real Kafka."""
 SERVICES = "tests/services"
 """Brokers, databases, issuers and the like beside the network, which the first run installs."""
 
@@ -78,9 +80,18 @@ _BY_MODULE = ("-n", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
 BEHIND = Stage("computing", (*COMPUTING, *_IN_ORDER, f"--timeout={COMPUTING_SECONDS_MAX}"))
 PARALLEL = Stage(
     "parallel",
-    ("tests", *_without(*COMPUTING, PROCESSES, SERVICES), "-n", WORKERS, "--dist", "worksteal"),
+    (
+        "tests",
+        *_without(*COMPUTING, PROCESSES, LIFECYCLE, SERVICES),
+        "-n",
+        WORKERS,
+        "--dist",
+        "worksteal",
+    ),
 )
-SIDE_BY_SIDE = Stage("end to end, side by side", (PROCESSES, *_without(*LOADED), *_BY_MODULE))
+SIDE_BY_SIDE = Stage(
+    "end to end, side by side", (LIFECYCLE, PROCESSES, *_without(*LOADED), *_BY_MODULE)
+)
 WITH_SERVICES = Stage("services", (SERVICES,))
 UNDER_LOAD = Stage("end to end, under load", LOADED)
 LONG = Stage("end to end, long campaigns", (PROCESSES, "-m", "campaign(long=True)"))
@@ -132,7 +143,7 @@ def main() -> int:
     if options.services or options.all or options.long:
         os.environ["TALLYSTICK_SERVICES"] = "yes"
     if options.services:
-        return 0 if in_front(WITH_SERVICES, rest) else 1
+        return 0 if in_front(WITH_SERVICES, [LIFECYCLE, *rest]) else 1
     started = time.monotonic()
     failed = [name for name, passed in everything(options, rest).items() if not passed]
     took = f"{(time.monotonic() - started) / 60:.1f} minutes"

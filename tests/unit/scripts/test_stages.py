@@ -24,7 +24,11 @@ def files_of(stage):
 
 @pytest.mark.parametrize(
     ("words", "left_out"),
-    [(["--all"], []), ([], ["tests/services"]), (["--fast"], ["tests/services", "tests/e2e"])],
+    [
+        (["--all"], []),
+        ([], ["tests/services"]),
+        (["--fast"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
+    ],
 )
 def test_each_file_is_in_one_stage(words, left_out):
     stages = [SCRIPT["BEHIND"], *SCRIPT["stages"](SCRIPT["_parser"]().parse_args(words))]

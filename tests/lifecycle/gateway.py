@@ -1,0 +1,115 @@
+"""The sender that pays with pacs.008, cancels with camt.056, and checks with pacs.028.
+
+A gateway pays from one account, so each payment has a gateway of its own. It is started again for
+every message, and its responses are pacs.002 and camt.029 files.
+"""
+
+import asyncio
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import ClassVar
+
+from localnet.hub import LocalHub
+from localnet.network import LocalNetwork
+from tallystick.network.wire.faults import Refused
+from tallystick.node.books.config import load_config
+from tallystick.node.books.following.follower import follow
+from tallystick.node.books.running import open_books
+from tallystick.node.books.snapshot import Books
+from tallystick.node.people.payees import add
+from tallystick.node.people.payees_named import payee_of
+from tallystick.node.people.vault import open_vault
+from tests.e2e.gateway import message, running
+from tests.lifecycle.scene import PAYER_BANK, Scene
+from tests.lifecycle.senders import Sender
+from tests.lifecycle.views import Outcome, Payment, decimal
+
+PAYEE_IBAN = "FR1420041010050500013M02606"
+"""The creditor account of the sample messages."""
+OUTCOMES = {
+    "ACSC": ("settled", None),
+    "PDNG": ("held", "A_PERSON_DECIDES"),
+    "RJCT AM04": ("rejected", "INSUFFICIENT_FUNDS"),
+    "RJCT AM02": ("rejected", "CAP_PER_PAYMENT"),
+    "RJCT FR01": ("rejected", "DENIED"),
+    "RJCT DS02": ("rejected", "CANCELLED"),
+    "RJCT AB03": ("expired", "NOBODY_DECIDED"),
+}
+"""What the status and reason codes of a pacs.002 mean."""
+
+
+class Pacs(Sender):
+    omits: ClassVar = ("amount",)
+
+    def send(self, payment: Payment) -> Outcome:
+        (answer,) = self._exchange(payment, "pacs.008.001.08")
+        return Outcome(*OUTCOMES[answer], None)
+
+    def cancel(self, payment: Payment) -> None:
+        assert "CNCL" in self._exchange(payment, "camt.056.001.08")
+
+    def outcome(self, payment: Payment) -> Outcome:
+        # The payment's own final response may appear as well, and must say the same.
+        (answer,) = set(self._exchange(payment, "pacs.028.001.03"))
+        return Outcome(*OUTCOMES[answer], None)
+
+    def _exchange(self, payment: Payment, name: str) -> list[str]:
+        """Submit a message about the payment, and return the codes of the responses."""
+        order = payment.history.order
+        office = self.scene.shared(_office, payment.payees[0].id)
+        text = message(self.scene.uetrs[payment.id], name, decimal(*order.amounts))
+        settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
+
+        async def exchange() -> list[str]:
+            async with running(office, account=payment.payer.id.hex(), **settings) as gateway:
+                return await gateway.answers(text)
+
+        return self.scene.run(exchange())
+
+
+def _template(scene: Scene) -> Path:
+    """Return the folder of a gateway that has never run, and whose books have all accounts."""
+    hub = LocalHub(LocalNetwork(scene.net.folder), passes=False)
+    hub.make()
+    height = scene.net.node(scene.net.running[0]).driver.status().height
+
+    async def catch_up() -> None:
+        config = load_config(hub.books)
+        database, stopping = open_books(config, hub.books), asyncio.Event()
+        books = Books(database, scene.net.file.genesis)
+        following = asyncio.create_task(follow(config, database, stopping))
+        await _wait_for_height(books, height)
+        stopping.set()
+        await following
+        await database.close()
+
+    scene.run(catch_up())
+    return hub.folder
+
+
+async def _wait_for_height(books: Books, height: int) -> None:
+    while True:
+        with suppress(Refused):  # the books have no block yet
+            if await books.ask(lambda look: look.as_of.height) >= height:
+                return
+        await asyncio.sleep(0.05)
+
+
+def _office(scene: Scene, payee: bytes) -> Path:
+    """Return the folder of a new gateway whose directory maps `PAYEE_IBAN` to this account."""
+    template = scene.shared(_template)
+    office = Path(shutil.copytree(template, template.with_name(payee.hex())))
+    banks = {each.name: each.id for each in scene.net.file.genesis.participants}
+
+    async def register() -> None:
+        source = office / "books.toml"
+        config = load_config(source)
+        vault, database = open_vault(config, source), open_books(config, source)
+        entries = [payee_of("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
+        await database.keep(add, vault, banks[PAYER_BANK], entries, [], "lifecycle", 1)
+        await database.close()
+        vault.close()
+
+    scene.run(register())
+    return office

@@ -1,0 +1,198 @@
+"""One network with its books service, on which every history is played once through each sender."""
+
+import asyncio
+import json
+import time
+import uuid
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack
+from datetime import UTC, date, datetime
+from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import urlsplit
+
+from typer.testing import CliRunner, Result
+
+from tallystick import LocalSigner
+from tallystick.__main__ import app
+from tallystick.network.wire.ids import AccountId
+from tallystick.node.books.config import load_config
+from tallystick.node.books.running import open_books
+from tallystick.node.books.snapshot import Books
+from tallystick.node.iso.ids import payment_id
+from tallystick.testing import RunningNetwork
+from tallystick.wallet.blocking import BlockingWallet
+from tests.lifecycle.histories import ASSET, HISTORIES, LIMITS, Action, History, received
+from tests.lifecycle.views import Account, Payment, decimal
+from tests.security.edge import Edge
+from tests.unit.cli.whole_command import have_whole_command
+
+if TYPE_CHECKING:
+    from tests.lifecycle.clients import WebhookReceiver
+    from tests.lifecycle.senders import Sender
+
+T = TypeVar("T")
+
+PAYER_BANK, PAYEE_BANK = "bank-a", "bank-b"
+MARKER_ASSET = "USD"
+"""Each account that is read finally receives one cent of it. A stream is complete at that entry,
+and a reader that stops earlier never reaches it."""
+PATIENCE_S = 90
+
+
+class Scene:
+    """The running network, and the clients that the adapters share."""
+
+    def __init__(self, net: RunningNetwork, stack: ExitStack, receiver: "WebhookReceiver") -> None:
+        self.net, self.stack, self.webhook_receiver = net, stack, receiver
+        self.senders: dict[str, Sender] = {}
+        self.books_config = net.folder / "books" / "books.toml"
+        self.node = self._edge(net.file.endpoints[0].url, f"nodes/{net.running[0]}")
+        self.indexer = self._edge(net.file.books[0].url, "books")
+        self.signer = net.signer(PAYER_BANK)
+        """The key of every payer's account."""
+        self.payments: dict[tuple[str, str], Payment] = {}
+        """By the names of sender and history."""
+        self.uetrs: dict[bytes, str] = {}
+        """By payment id. Ids derive from UETRs, so that the gateway can send any payment."""
+        self.height = 0
+        """The block of the last marker."""
+        self._first_day = self._last_day = datetime.now(UTC).date()
+        self._runner = stack.enter_context(asyncio.Runner())
+        self._shared: dict[object, Any] = {}
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._runner.run(asyncio.wait_for(work, PATIENCE_S))
+
+    def shared(self, make: Callable[..., T], *arguments: object) -> T:
+        """Return `make(scene, *arguments)`, which is called only once."""
+        if (make, arguments) not in self._shared:
+            self._shared[make, arguments] = make(self, *arguments)
+        return self._shared[make, arguments]
+
+    def wallet(self, account: Account) -> BlockingWallet:
+        """Return a wallet for the account, with its bank's token. Only payers' wallets can sign."""
+        return self.shared(_wallet, account.bank, account.id)
+
+    def command(self, account: Account, *words: object) -> Result:
+        """Run `tallystick WORDS --json` as the account's bank."""
+        have_whole_command()
+        who = "--network", self.net.folder, "--as", account.bank, "--json"
+        return CliRunner().invoke(app, [str(each) for each in (*words, *who)])
+
+    def get(self, server: Edge, path: str, bank: str = PAYER_BANK) -> bytes:
+        reply = server.call("GET", path, token=self.net.token(bank))
+        assert reply.status == 200, reply.body
+        return reply.body
+
+    @property
+    def books(self) -> Books:
+        """The books' database, as the relay and the gateway open it."""
+        return self.shared(_books)
+
+    @property
+    def days(self) -> list[date]:
+        """The days on which the payments were made: two if the test runs over midnight."""
+        return sorted({self._first_day, self._last_day})
+
+    def play(self, senders: "dict[str, Sender]", read: str) -> None:
+        """Play each history through each sender that supports it. Readers use those of `read`."""
+        self.senders = senders
+        self._prepare_network()
+        plan = [
+            (name, history)
+            for history in sorted(HISTORIES, key=lambda each: "expire" not in each.actions)
+            for name, sender in senders.items()
+            if sender.supports(history)
+        ]
+        payments = self.run(self._open_accounts([history for _, history in plan]))
+        for (name, history), payment in zip(plan, payments, strict=True):
+            self.payments[name, history.name] = payment
+            payment.response = senders[name].send(payment)
+        self._wait_for_books(self._reviewer.balance(confirmed=True).height)
+        for (name, history), payment in reversed(list(zip(plan, payments, strict=True))):
+            for action in history.actions:
+                self._act(action, senders[name], payment)
+        marked = [self.payments[read, history.name] for history in HISTORIES]
+        self.height = self.run(self._mark([each for one in marked for each in one.accounts]))
+        self._wait_for_books(self.height)
+        self._last_day = datetime.now(UTC).date()
+
+    def _act(self, action: Action, sender: "Sender", payment: Payment) -> None:
+        current = self._reviewer.resolve(payment.payer.id, payment.id)
+        payment.digest = current.reference.digest
+        match action:
+            case "release":
+                assert self._reviewer.let_go(current.reference)
+            case "deny":
+                assert self._reviewer.deny(current.reference)
+            case "cancel":
+                sender.cancel(payment)
+            case "expire":
+                self._reviewer.end_of(current.reference, timeout_s=PATIENCE_S)
+
+    def _prepare_network(self) -> None:
+        net, key = self.net, LocalSigner.generate()
+        net.raise_level()
+        with net.blocking_wallet("central-bank") as governor:
+            assert governor.change({"limit": [{"asset": ASSET, "tier": 1, **LIMITS}]})
+        desk = net.open_account(PAYER_BANK, key)
+        with net.blocking_wallet(PAYER_BANK) as bank:
+            assert bank.appoint([desk])
+        self._reviewer = self.stack.enter_context(net.blocking_wallet(PAYER_BANK, desk, key))
+
+    async def _open_accounts(self, histories: list[History]) -> list[Payment]:
+        async with (
+            self.net.wallet(PAYER_BANK) as payer_bank,
+            self.net.wallet(PAYEE_BANK) as payee_bank,
+            self.net.wallet("central-bank") as issuer,
+        ):
+
+            async def prepare(history: History) -> Payment:
+                opened = (await payer_bank.open_account([self.signer.key], tier=1)).opened
+                assert await issuer.issue(opened, decimal(history.funds), ASSET)
+                payer = Account(opened, PAYER_BANK, received(history.funds) + history.payer)
+                payees = []
+                for steps in history.payees:
+                    payee = await payee_bank.open_account([LocalSigner.generate().key], tier=1)
+                    payees.append(Account(payee.opened, PAYEE_BANK, steps))
+                uetr = str(uuid.uuid4())
+                id_ = payment_id("pacs.008", uetr)
+                self.uetrs[id_] = uetr
+                return Payment(history, payer, tuple(payees), id_)
+
+            return await asyncio.gather(*map(prepare, histories))
+
+    async def _mark(self, accounts: list[Account]) -> int:
+        async with self.net.wallet("central-bank") as issuer:
+            issues = (issuer.issue(each.id, "0.01", MARKER_ASSET) for each in accounts)
+            outcomes = await asyncio.gather(*issues)
+        assert all(outcomes)
+        return max(each.height for each in outcomes)
+
+    def _wait_for_books(self, height: int) -> None:
+        until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
+
+    def _edge(self, url: str, folder: str) -> Edge:
+        certificate = (self.net.folder / folder / "keys" / "tls.crt").read_text()
+        return Edge("127.0.0.1", urlsplit(url).port, certificate, PATIENCE_S)
+
+
+def until(condition: Callable[[], object]) -> None:
+    """Poll a server's state until the condition holds."""
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline_s, "the condition never held"
+        time.sleep(0.05)
+
+
+def _wallet(scene: Scene, bank: str, account: AccountId) -> BlockingWallet:
+    return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, scene.signer))
+
+
+def _books(scene: Scene) -> Books:
+    async def opened() -> Books:
+        database = open_books(load_config(scene.books_config), scene.books_config)
+        scene.stack.callback(lambda: scene.run(database.close()))
+        return Books(database, scene.net.file.genesis)
+
+    return scene.run(opened())
