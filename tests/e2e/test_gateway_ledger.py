@@ -12,8 +12,10 @@ from structlog.testing import capture_logs
 
 from localnet.hub import LocalHub
 from localnet.network import LocalNetwork
+from tallystick.network.proofs.naming import named_by
 from tallystick.network.wire.faults import OperationalError
 from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.iso import paid_before
 from tallystick.node.iso.config import load_config
 from tallystick.node.iso.ids import payment_id
@@ -28,6 +30,7 @@ from tallystick.wallet.refunding import refunded_minor
 from tallystick.wallet.signers import LocalSigner
 from tallystick.wallet.used_ids import NoOutcome, UsedIds, Word
 from tests.e2e.gateway import message, received, running
+from tests.e2e.test_token_scopes import bound_token
 
 LIMITS = {"tier": 3, "one_payment": "100.00", "in_24_hours": "100000.00"}
 REVIEWER = LocalSigner.generate()
@@ -122,6 +125,24 @@ async def test_a_held_payment_is_pending_until_it_ends(
     assert await received(net) == before + moved_minor
 
 
+async def test_a_held_payment_names_its_message_which_the_payees_bank_keeps_long_enough(
+    net, office, uetr
+):
+    root, announced = b"\1" * 32, []
+
+    class Banks:
+        async def hand_over(self, bank, payments):
+            announced.extend(payments)
+            return [root]
+
+    async with running(office, may_wait=True) as hub, net.wallet("bank-a") as bank:
+        hub.hub.working._parts.paying._handing = Banks()
+        assert await hub.answers(message(uetr, amount="200.00")) == ["PDNG"]
+        held = await bank.resolve(bank.account, payment_id("pacs.008", uetr))
+    signed = decode(held.receipt.transaction)
+    assert (named_by(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
+
+
 async def test_without_may_wait_a_payment_above_the_limit_is_rejected(office, uetr):
     async with running(office) as hub:
         assert await hub.answers(message(uetr, amount="200.00")) == ["RJCT AM02"]
@@ -173,6 +194,23 @@ async def test_a_return_does_not_overtake_a_refund(net, office, books, uetr, mon
         monkeypatch.setattr(Returns, "_mark", after_a_refund)
         assert await hub.answers(message(uetr, RETURN, "50.00")) == ["PDNG"]
         assert await hub.work() == ["RJCT AM09"]
+
+
+async def test_a_payment_to_a_customers_account_is_not_refunded_and_returned(net, office, books):
+    key, first, second = LocalSigner.generate(), str(uuid.uuid4()), str(uuid.uuid4())
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
+    bound = await asyncio.to_thread(bound_token, net, account, "submit")
+    async with (
+        running(office, books=books) as hub,
+        net.wallet("bank-a", account, key) as customer,
+        Wallet.connect(net.file, key, account, bound) as shop,
+    ):
+        assert await shop.refund(await incoming(net, shop, first))
+        assert await hub.answers(message(first, RETURN, "50.00")) == ["RJCT AM09"]
+        payment = await incoming(net, customer, second)
+        assert await hub.answers(message(second, RETURN, "50.00")) == ["ACSC"]
+        with pytest.raises(RefundTooLarge):
+            await customer.refund(payment)
 
 
 async def test_a_return_that_came_in_is_not_returned(net, office, books, uetr):

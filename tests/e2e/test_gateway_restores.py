@@ -134,16 +134,18 @@ async def recalled_then_resent(hub: Running, uetr: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("before", "after"),
+    ("before", "after", "undisturbed"),
     [
-        (paid, resent),
-        (paid, recalled_then_resent),
-        (rejected, resent),
-        (recalled, resent),
+        (paid, resent, "ACSC"),
+        (paid, recalled_then_resent, "ACSC"),
+        (rejected, resent, "RJCT RC04"),
+        (recalled, resent, "CNCL"),
     ],
 )
-async def test_an_order_keeps_its_final_status(net, office, monkeypatch, before, after):
-    empty, cases = back_up(office), 0
+async def test_an_order_keeps_its_final_status(
+    net, office, monkeypatch, before, after, undisturbed
+):
+    empty = back_up(office)
     for steps in count():
         for restored in count():
             restore(empty)
@@ -152,6 +154,7 @@ async def test_an_order_keeps_its_final_status(net, office, monkeypatch, before,
                 with monkeypatch.context() as patch, suppress(Killed):
                     life = Life(hub, office, steps, patch)
                     await before(hub, uetr, patch, said)
+            assert life.steps_left < 0 or undisturbed in said
             restore(life.backups[restored])  # the last backup is a plain restart
             async with running(office) as hub, net.wallet("bank-a") as bank:
                 said += await after(hub, uetr)
@@ -162,12 +165,11 @@ async def test_an_order_keeps_its_final_status(net, office, monkeypatch, before,
             assert final is not None, case
             assert await received(net) - balance == (100 if final == "ACSC" else 0), case
             assert not (final == "ACSC" and "CNCL" in said), case
-            cases += 1
             if restored == len(life.backups) - 1:
                 break
         if life.steps_left >= 0:
             break
-    assert cases >= 12
+    assert steps >= 4, "the test no longer intercepts the gateway's steps"
 
 
 async def test_a_store_that_lacks_a_payment_reports_what_the_ledger_has(net, office, monkeypatch):
