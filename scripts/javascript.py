@@ -42,6 +42,7 @@ def _make() -> None:
         shutil.copy(SOURCE / "package" / each, PACKAGE)
     shutil.copy(ROOT / "LICENSE", PACKAGE)
     list_components(PACKAGE)
+    verifier.write_licences(PACKAGE)
     described = (SOURCE / "package" / "package.json").read_text("utf-8")
     (PACKAGE / "package.json").write_text(described.replace("0.0.0", tallystick.__version__))
 

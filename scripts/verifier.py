@@ -8,6 +8,7 @@ import argparse
 import base64
 import fcntl
 import hashlib
+import json
 import os
 import shutil
 import subprocess
@@ -65,6 +66,7 @@ def build() -> tuple[Path, Path]:
             script = bundle("page.js", BUILT / "page.js", "--format=iife", "--minify")
             PAGE.write_text(page_with(script), "utf-8")
             list_components(BUILT)
+            write_licences(BUILT)
             stamp.write_text(want)
     return PAGE, BATCH
 
@@ -83,6 +85,25 @@ def list_components(folder: Path) -> None:
     import components
 
     (folder / "components.cdx.json").write_text(components.of_javascript(), "utf-8")
+
+
+def bundled_licences() -> str:
+    """Return the licence texts of the npm packages that the bundles contain."""
+    locked = json.loads((SOURCE / "package-lock.json").read_text("utf-8"))["packages"]
+    texts = []
+    for place, package in locked.items():
+        if place and not package.get("dev"):
+            name = place.rpartition("node_modules/")[2]
+            files = sorted((SOURCE / place).glob("LICEN[CS]E*"))
+            if not files:
+                raise CannotBuild(f"{name} has no licence file, so it cannot be bundled")
+            texts += [f"{name} {package['version']}", *(each.read_text("utf-8") for each in files)]
+    return "\n\n".join(text.strip() for text in texts) + "\n"
+
+
+def write_licences(folder: Path) -> None:
+    """Write the licence texts of the bundled packages into `folder`."""
+    (folder / "THIRD-PARTY-LICENSES.txt").write_text(bundled_licences(), "utf-8")
 
 
 def digest_of_sources() -> str:

@@ -2,18 +2,27 @@
 
 import json
 import re
+import socket
 import subprocess
+import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
 import javascript
 import verifier
 from tallystick import LocalSigner
-from tallystick.network.proofs.document import receipt_from_bytes
+from tallystick.network.proofs.document import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.verify import verify_receipt
+from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core.payment_request import PaymentRequest
+from vectors.examples import Network, example_payment
+from vectors.receipts import Maker
+from vectors.second import HELD, OVER, WAITS, of_later_kind, receipt2
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 
@@ -228,3 +237,234 @@ def test_a_badge_counts_by_the_keys_that_enough_nodes_name_today(
         "caughtUp": "bank-b",
         "denied": "UNAUTHENTICATED",
     }
+
+
+OPTIONS = """
+delete globalThis.crypto; // as on Node 18
+const { open } = await import("tallystick");
+const bank = await open("tallystick-demo", { as: "bank-a" });
+const said = [];
+const attempts = ["inv-9", "inv-9", { id: "inv-9" }, { reference: "inv-9" }, ["inv-9"], true, { mayWait: "no" }, {}];
+for (const options of attempts) {
+  said.push(await bank.pay(process.argv[2], "1.00", "USD", options).then(({ before }) => before, (error) => error.code ?? `${error}`));
+}
+console.log(JSON.stringify(said));
+"""
+
+
+def test_an_id_is_used_or_refused_but_never_ignored(app: Path, network: RunningNetwork) -> None:
+    (app / "options.js").write_text(OPTIONS)
+    said = json.loads(run("node", "options.js", network.account("bank-d").hex(), folder=app))
+    assert said == [False, True, True, *["BAD_FIELD"] * 4, False]
+
+
+UNRESPONSIVE = """
+import { readFileSync } from "node:fs";
+import { Network, open } from "tallystick";
+const [file, payee] = process.argv.slice(2);
+const bank = await open(file, { as: "bank-a" });
+const genesis = readFileSync("tallystick-demo/genesis.json");
+const nodes = [() => new Promise(() => {}), ...bank.nodes.slice(1)];
+const neverTimesOut = new Network({ genesis, nodes, secret: bank.secret });
+const paid = [bank, neverTimesOut].map((each, at) => each.pay(payee, "1.00", "USD", `frozen-${at}`));
+const alone = new Network({ genesis, nodes: bank.nodes.slice(0, 1), secret: bank.secret });
+const unknown = alone.outcomeOf("frozen-0").catch((error) => error.constructor.name);
+console.log(JSON.stringify([...(await Promise.all(paid)).map(({ status }) => status), await unknown]));
+"""
+
+
+def test_a_node_that_accepts_connections_and_never_responds_blocks_no_call(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "unresponsive.js").write_text(UNRESPONSIVE)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        file = json.loads((network.folder / "network.json").read_text())
+        file["endpoints"][0]["url"] = f"https://127.0.0.1:{frozen.getsockname()[1]}"
+        (network.folder / "frozen.json").write_text(json.dumps(file))
+        words = str(network.folder / "frozen.json"), network.account("bank-d").hex()
+        said = json.loads(run("node", "unresponsive.js", *words, folder=app))
+    assert said == ["SETTLED", "SETTLED", "OutcomeUnknown"]
+
+
+SIGNERS = """
+import { execFileSync } from "node:child_process";
+import { open } from "tallystick";
+const [python, secret, publicKey, account, payee] = process.argv.slice(2);
+const outside = (form) => async ({ digest, typedData }) =>
+  execFileSync(python, ["sign.py", secret, form, Buffer.from(digest).toString("hex"), JSON.stringify(typedData)], { encoding: "utf8" }).trim();
+const signers = {
+  wallet: { sign: outside("typed") },
+  highDer: { publicKey, sign: outside("der") },
+  anotherDigest: { publicKey, sign: (request) => outside("der")({ ...request, digest: new Uint8Array(32) }) },
+  noSignature: { publicKey, sign: async () => "yes" },
+  declined: { publicKey, sign: async () => { throw Object.freeze({ code: 4001 }); } },
+};
+const said = {};
+for (const [name, signer] of Object.entries(signers)) {
+  const customer = await open("tallystick-demo", { as: "bank-a", account, signer });
+  said[name] = await customer.pay(payee, "1.00", "USD").then(({ status }) => status, ({ code }) => code);
+}
+console.log(JSON.stringify(said));
+"""
+SIGN = """
+import json, sys
+secret, form, digest, typed = sys.argv[1:]
+if form == "typed":
+    from eth_account import Account
+    print(Account.sign_typed_data(secret, full_message=json.loads(typed)).signature.to_0x_hex())
+else:
+    from coincurve import PrivateKey
+    from coincurve.utils import GROUP_ORDER_INT
+    from cryptography.hazmat.primitives.asymmetric import utils
+    r, s = utils.decode_dss_signature(PrivateKey.from_hex(secret).sign(bytes.fromhex(digest), None))
+    print(utils.encode_dss_signature(r, GROUP_ORDER_INT - s).hex())
+"""
+
+
+def test_a_signer_hook_pays_without_revealing_the_key(app: Path, network: RunningNetwork) -> None:
+    (app / "signers.js").write_text(SIGNERS)
+    (app / "sign.py").write_text(SIGN)
+    secret = b"\x07" * 32
+    key = LocalSigner(secret)
+    account = network.open_account("bank-a", key)
+    network.fund(account, "5.00")
+    words = sys.executable, secret.hex(), key.key.hex(), account.hex()
+    said = run("node", "signers.js", *words, network.account("bank-d").hex(), folder=app)
+    assert json.loads(said) == {
+        "wallet": "SETTLED",
+        "highDer": "SETTLED",
+        "anotherDigest": "BAD_SIGNATURE",
+        "noSignature": "BAD_SIGNATURE",
+        "declined": 4001,
+    }
+    with network.blocking_wallet("bank-a") as bank:
+        assert bank.balance(account, confirmed=True).minor["USD"] == 3_00
+
+
+MAILS = """
+import { open } from "tallystick";
+const bank = await open("tallystick-demo", { as: "bank-a" });
+const read = (text) => { try { return bank.readRequest(text).reference; } catch (error) { return error.code; } };
+console.log(JSON.stringify(JSON.parse(process.argv[2]).map(read)));
+"""
+
+
+def test_a_request_is_read_from_a_mail_as_the_python_sdk_reads_it(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "mails.js").write_text(MAILS)
+    with network.blocking_wallet("bank-b") as shop:
+        text = str(shop.request("1.00", "USD", "mail-1"))
+    lines = textwrap.wrap(text, 60)
+    readable = [
+        "Please pay\n" + "\n".join(lines) + "\n\nKind regards\nAnna",
+        "".join(f"> {line}\r\n" for line in [*lines, "", "Thanks"]),
+        "".join(f">> | {line.lower()}\n" for line in lines),
+        "https://shop.example/pay%23" + quote("\u200b".join(lines)),
+    ]
+    damaged = "\n".join([*lines[:1], *lines[2:], "Kind regards"])
+    assert [PaymentRequest.read(each).reference for each in readable] == ["mail-1"] * 4
+    said = json.loads(run("node", "mails.js", json.dumps([*readable, damaged]), folder=app))
+    assert said == [*["mail-1"] * 4, "BAD_FIELD"]
+
+
+HELD_REQUEST = """
+import { OutcomeUnknown, open } from "tallystick";
+const [text, account, token] = process.argv.slice(2);
+const customer = await open("tallystick-demo", { as: "bank-a", account, token });
+const told = (call) => call.then((each) => [each.status, each.reason, each.before], (error) => error instanceof OutcomeUnknown ? "unknown" : `${error}`);
+const held = await customer.payRequest(text, null, { mayWait: true });
+console.log(JSON.stringify({
+  first: await told(Promise.resolve(held)),
+  repeated: await told(customer.payRequest(text, null, { mayWait: true })),
+  withoutConsent: await told(customer.payRequest(text)),
+  impatient: await told(customer.waitForOutcome(held, { timeoutMs: 0 })),
+  cancelled: await told(customer.cancel(held)),
+  cancelledAgain: await told(customer.cancel(held.id)),
+  nextAttempt: await told(customer.payRequest(text, null, { mayWait: true })),
+  unused: await customer.outcomeOf("never-used"),
+}));
+"""
+
+
+def test_a_request_is_not_paid_again_while_its_payment_is_held(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "held.js").write_text(HELD_REQUEST)
+    network.raise_level()
+    limit = {"asset": "USD", "tier": 2, "one_payment": "10.00", "people_decide": "500.00"}
+    with network.blocking_wallet("central-bank") as governor:
+        assert governor.change({"limit": [limit]})
+    account = network.open_account("bank-a", network.signer("bank-a"), tier=2)
+    network.fund(account, "100.00")
+    with network.blocking_wallet("bank-b") as shop:
+        text = str(shop.request("20.00", "USD", "order-1004"))
+    token = network.account_token("bank-a", account)
+    assert json.loads(run("node", "held.js", text, account.hex(), token, folder=app)) == {
+        "first": ["HELD", "A_PERSON_DECIDES", False],
+        "repeated": ["HELD", "A_PERSON_DECIDES", True],
+        "withoutConsent": "unknown",
+        "impatient": "unknown",
+        "cancelled": ["REJECTED", "CANCELLED", False],
+        "cancelledAgain": ["REJECTED", "CANCELLED", True],
+        "nextAttempt": ["HELD", "A_PERSON_DECIDES", False],
+        "unused": None,
+    }
+
+
+VERDICTS = """
+import { readFileSync } from "node:fs";
+import { verdictOf } from "tallystick";
+const [genesis, ...receipts] = process.argv.slice(2).map((name) => readFileSync(name));
+console.log(JSON.stringify(receipts.map((each) => verdictOf(each, genesis)).map(({ genuine, ok, paid }) => [genuine, ok, paid])));
+"""
+
+
+def test_only_a_settled_payment_of_a_known_kind_is_paid(app: Path) -> None:
+    make = Maker(Network())
+    settled, holdable = receipt2(make, make.transfer()), example_payment(make.network)
+    cases = [
+        (settled, [True, True, True]),
+        (receipt2(make, make.transfer(), status=2, reason=200), [True, True, False]),
+        (receipt2(make, holdable, OVER, **HELD), [True, False, False]),
+        (receipt2(make, holdable, **WAITS), [True, False, False]),
+        (of_later_kind(make), [True, True, False]),
+        (receipt2(make, make.transfer(), moved_minor=(1,)), [False, False, False]),
+    ]
+    files = [genesis_to_json(make.network.genesis), *(receipt_to_bytes(each) for each, _ in cases)]
+    for number, content in enumerate(files):
+        (app / f"proof-{number}.json").write_bytes(content)
+    (app / "verdicts.js").write_text(VERDICTS)
+    names = [f"proof-{number}.json" for number in range(len(files))]
+    said = json.loads(run("node", "verdicts.js", *names, folder=app))
+    assert said == [expected for _, expected in cases]
+
+
+LATER_KIND = """
+import { readFileSync } from "node:fs";
+import { Network } from "tallystick";
+const [account, id, payee] = process.argv.slice(2);
+const node = async () => ({ status: 200, bytes: readFileSync("later.json") });
+const bank = new Network({ genesis: readFileSync("later-genesis.json"), nodes: [node], secret: "07".repeat(32), account });
+const { final, moved } = await bank.outcomeOf(id);
+console.log(JSON.stringify([final, moved, await bank.pay(payee, "1.00", "USD", id).catch(({ code }) => code)]));
+"""
+
+
+def test_a_transaction_of_a_later_kind_is_not_taken_for_a_payment(app: Path) -> None:
+    make = Maker(Network())
+    receipt = of_later_kind(make)
+    (app / "later.json").write_bytes(receipt_to_bytes(receipt))
+    (app / "later-genesis.json").write_bytes(genesis_to_json(make.network.genesis))
+    (app / "later.js").write_text(LATER_KIND)
+    words = receipt.outcome.account.hex(), receipt.outcome.id.hex(), "11" * 20
+    assert json.loads(run("node", "later.js", *words, folder=app)) == [True, "0", "ID_TAKEN"]
+
+
+def test_the_package_contains_the_licence_of_every_bundled_library(app: Path) -> None:
+    installed = app / "node_modules" / "tallystick"
+    bundled = re.findall(r"// (node_modules/@[^/]+/[^/]+)/", (installed / "node.mjs").read_text())
+    licences = (installed / "THIRD-PARTY-LICENSES.txt").read_text()
+    assert bundled
+    for folder in set(bundled):
+        assert (verifier.SOURCE / folder / "LICENSE").read_text().strip() in licences

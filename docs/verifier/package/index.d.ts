@@ -1,20 +1,42 @@
 /** What became of a payment; its receipt has been verified against the genesis file. */
 export interface Outcome {
   status: "SETTLED" | "REJECTED" | "EXPIRED";
+  final: true;
   /** Why it did not settle, such as INSUFFICIENT_FUNDS. */
   reason: string | null;
   payer: string;
   payee: string;
   /** Text such as "12.50". */
   amount: string;
+  /** What the payee received: zero unless the payment settled. */
+  moved: string;
   asset: string;
   /** Block and index, such as 48210-17. */
   place: string;
   id: string;
+  /** Identifies the signed payment, for example in `tallystick waiting deny DIGEST`. */
+  digest: string;
   /** True: it had ended before this call, which paid nothing. */
   before: boolean;
   /** A file that `tallystick receipt verify` takes. */
   receipt: string;
+}
+
+/** A payment that is ordered and may still settle. Its amount is reserved; the payee has nothing yet. */
+export interface Interim extends Omit<Outcome, "status" | "final"> {
+  status: "HELD" | "QUEUED";
+  final: false;
+}
+
+/** Signs with a key that the package never sees. */
+export interface Signer {
+  /** secp256k1, 33 or 65 bytes. Optional if `sign` returns 65 bytes and `account` is given. */
+  publicKey?: string | Uint8Array;
+  /**
+   * Signs `digest` without hashing it again, or passes `typedData` to `eth_signTypedData_v4`.
+   * Returns 64 bytes (r, s), 65 bytes (r, s, v) or DER, as bytes or hex.
+   */
+  sign(request: { digest: Uint8Array; typedData: object }): string | Uint8Array | Promise<string | Uint8Array>;
 }
 
 export interface PaymentRequest {
@@ -33,8 +55,18 @@ export interface PaymentRequest {
 
 export class Network {
   readonly account: string;
-  pay(payee: string, amount: string, asset: string, options?: { id?: string | null }): Promise<Outcome>;
-  payRequest(text: string, amount?: string | null, options?: { id?: string | null }): Promise<Outcome>;
+  /** With `mayWait`, the payment may be held for manual review. This requires protocol level 3. */
+  pay(payee: string, amount: string, asset: string, options: { id?: string | null; mayWait: boolean; validForMs?: number }): Promise<Outcome | Interim>;
+  /** `id` is the idempotency key. A string in place of the options is the id. */
+  pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<Outcome>;
+  payRequest(text: string, amount: string | null, options: { id?: string | null; mayWait: boolean }): Promise<Outcome | Interim>;
+  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<Outcome>;
+  /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
+  outcomeOf(payment: Outcome | Interim | string): Promise<Outcome | Interim | null>;
+  /** Waits for the final outcome. Throws `OutcomeUnknown` after `timeoutMs`. */
+  waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<Outcome>;
+  /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
+  cancel(payment: Outcome | Interim | string): Promise<Outcome>;
   /** Checked against the keys that the payee's bank has today: show this before you pay. */
   confirmRequest(text: string): Promise<PaymentRequest>;
   /** Offline, by the bank's keys of genesis, which it may have replaced since. */
@@ -58,7 +90,7 @@ export class OutcomeUnknown extends Error {
 /** In Node: the network's folder, and whose keystore and token lie in it. */
 export function open(
   folder: string,
-  who?: { as?: string; keystore?: string; password?: string; secret?: string; token?: string; account?: string | null },
+  who?: { as?: string; keystore?: string; password?: string; secret?: string; signer?: Signer; token?: string; account?: string | null },
 ): Promise<Network>;
 /** In a browser: the genesis file's text, and addresses whose certificates the browser trusts. */
 export function open(options: {
@@ -66,9 +98,22 @@ export function open(options: {
   nodes: string[];
   books?: string[];
   token: string;
-  secret: string | Uint8Array;
+  /** Pass either `secret` or `signer`. */
+  secret?: string | Uint8Array;
+  signer?: Signer;
   account?: string | null;
 }): Promise<Network>;
 
 /** The verdict on a receipt, an absence or a record, offline. */
-export function verdictOf(proof: Uint8Array, genesis: Uint8Array): { ok?: boolean; refused?: object; checks?: object[] };
+export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
+  /** The proof verifies and its result is final. A rejected payment is ok; a held one is not. */
+  ok: boolean;
+  /** The proof verifies. */
+  genuine: boolean;
+  /** It proves a settled payment. Check its payee and amount as well. */
+  paid: boolean;
+  status?: Outcome["status"] | Interim["status"] | null;
+  reason?: string | null;
+  refused?: object;
+  checks?: object[];
+};

@@ -4,11 +4,11 @@ import { Network } from "./network.js";
 
 export { Network, OutcomeUnknown } from "./network.js";
 export { Refused } from "./refused.js";
-export { verdictOf } from "./verdict.js";
+export { paymentVerdictOf as verdictOf } from "./verdict.js";
 
 const ANSWER_MS = 30_000;
 
-/** { genesis, nodes: [address], books: [address], token, secret, account }: a way to the network for one payer. */
+/** { genesis, nodes: [address], books: [address], token, secret or signer, account }: a way to the network for one payer. */
 export async function open({ nodes, books = [], token, ...own }) {
   const way = (address) => asked(address, token);
   return new Network({ ...own, nodes: nodes.map(way), books: books.map(way) });

@@ -2,7 +2,7 @@
 
 import { keccak_256 } from "@noble/hashes/sha3.js";
 
-import { bigEndian, concat, utf8 } from "./bytes.js";
+import { bigEndian, concat, toHex, utf8 } from "./bytes.js";
 
 const COMMON = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
 
@@ -57,6 +57,20 @@ export function domainSeparator(chain, genesisHash) {
 export function digestOf(separator, transaction) {
   const hashed = hashStruct(KIND_TYPES[transaction.kind], transaction);
   return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashed));
+}
+
+/** Returns the argument of `eth_signTypedData_v4` for a transaction without nested structs. */
+export function typedDataOf({ chain, hash }, transaction) {
+  const primaryType = KIND_TYPES[transaction.kind];
+  const fields = (name) => TYPES[name].map(([type, field]) => ({ name: field, type }));
+  const json = (value) => (value instanceof Uint8Array ? `0x${toHex(value)}` : String(value));
+  const message = TYPES[primaryType].map(([, field]) => [field, json(transaction[snake(field)])]);
+  return {
+    types: { EIP712Domain: fields("EIP712Domain"), [primaryType]: fields(primaryType) },
+    primaryType,
+    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: json(hash) },
+    message: Object.fromEntries(message),
+  };
 }
 
 /** The same of what a bank signs to say whose account it is. */

@@ -3,44 +3,50 @@
 // Under one id nothing is paid twice. So after a lost connection or a doubt, the same call again is right if it names an id, or pays a request
 // that is paid once. Other calls pay anew each time: their errors carry the id under which they can be repeated.
 
-import { secp256k1 } from "@noble/curves/secp256k1.js";
-
-import { bigEndian, compare, equal, fromHex, tagged, toHex, utf8 } from "./bytes.js";
-import { encodeTransaction, genesisFromBytes, proofFromBytes } from "./document.js";
-import { digestOf } from "./eip712.js";
-import { parse, write } from "./json.js";
+import { decimalOf, minorOf } from "./amounts.js";
+import { bigEndian, compare, fromHex, tagged, toHex, utf8 } from "./bytes.js";
+import { encodeTransaction, genesisFromBytes } from "./document.js";
+import { digestOf, typedDataOf } from "./eip712.js";
+import { paymentOptions } from "./options.js";
 import { Refused } from "./refused.js";
 import { attemptId, notSigned, readRequest, uncheckedRequest } from "./request.js";
 import { RootKeys } from "./root_keys.js";
+import { ServerClient } from "./server_client.js";
+import { localSigner, publicKeyOf, witnessOf } from "./signer.js";
 import { OutcomeUnknown } from "./unknown.js";
-import { decimalsOf } from "./values.js";
-import { networkOf, verifyReceipt } from "./verify.js";
+import { networkOf } from "./verify.js";
 
 const VALID_MS = 600_000;
 const CLOCK_MS = 300_000;
+/** Subtracted from the longest validity, because the nodes' clocks may be behind this one. */
+const CLOCK_MARGIN_MS = 60_000;
+/** Interval between two queries for the final outcome of a held payment. */
+const POLL_MS = 2_000;
 const ATTEMPTS_MAX = 1_000;
+const PRIORITY_NORMAL = 0n;
+const VERDICT_CANCEL = 3n;
 const ZERO = new Uint8Array(32);
-const UNAUTHORISED = ["UNKNOWN_ACCOUNT", "WRONG_KEYS"];
-const NO_ID = [...UNAUTHORISED, "ID_TAKEN"];
-/** Answers by which a node says that it took nothing of a request. After any other, it may have. */
-const NOT_TAKEN = [400, 401, 403, 413, 429];
-/** What a server says of an id, beside a receipt: never used; perhaps in a pruned block; used in a pruned block; nothing. */
-const [NEVER, PRUNED, USED, SILENT] = ["never", "pruned", "used", "silent"];
 
 export { OutcomeUnknown };
 
 /** One payer's way to the network. `open` makes it. */
 export class Network {
-  /** `nodes` and `books`: functions (method, path, body) => { status, bytes }, one for each server. */
-  constructor({ genesis, nodes, books = [], secret, account = null }) {
+  #signer;
+  #servers;
+
+  /** `nodes` and `books`: one function for each server, as `gather.js` describes it. */
+  constructor({ genesis, nodes, books = [], secret, signer, account = null }) {
+    if (secret && signer) throw new Refused("BAD_FIELD", "pass `secret` or `signer`, not both");
     this.network = networkOf(genesisFromBytes(typeof genesis === "string" ? utf8(genesis) : genesis));
     this.nodes = nodes;
     this.books = books;
     this.secret = typeof secret === "string" ? fromHex(secret.replace(/^0x/, "")) : secret;
-    this.key = secp256k1.getPublicKey(this.secret, true);
+    this.#signer = secret ? localSigner(this.secret) : signer;
+    this.key = publicKeyOf(this.#signer);
     this.account = account?.replace(/^0x/, "").toLowerCase() ?? this.#rootAccount();
     // So many say the same, and one of them is honest: f+1, or all if fewer are known.
     this.needed = Math.max(1, Math.min(Math.floor((this.network.members.count - 1) / 3) + 1, nodes.length));
+    this.#servers = new ServerClient(this);
     this.rootKeys = new RootKeys(this.network, nodes, this.needed);
   }
 
@@ -57,199 +63,168 @@ export class Network {
   }
 
   /** Pay a request, once, however often this is called; after a rejection the next call tries again. `amount` only where the request leaves it open. */
-  async payRequest(text, amount = null, { id = null } = {}) {
+  async payRequest(text, amount = null, options = {}) {
+    const { id, mayWait } = paymentOptions(options, { mayWait: false });
     const asked = uncheckedRequest(text, this.network);
-    const minor = amount === null ? asked.amountMinor : this.#minor(amount, asked.asset);
+    const minor = amount === null ? asked.amountMinor : minorOf(this.network, amount, asked.asset);
     if (minor === 0n) throw new Refused("BAD_FIELD", "the request leaves the amount open: say how much");
     if (asked.amountMinor !== 0n && asked.amountMinor !== minor) throw new Refused("BAD_FIELD", "the request asks for another amount");
-    if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named));
+    if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, mayWait));
     if (id !== null) throw new Refused("BAD_FIELD", "this request is paid once: it needs no id");
-    return this.#payRequest(asked, minor, new Uint8Array());
+    return this.#payRequest(asked, minor, new Uint8Array(), mayWait);
   }
 
   /** Pay an account. Under an `id` of your own (text or 64 hex digits) nothing is paid twice; `Refused` if another payment has used it. */
-  async pay(payee, amount, asset, { id = null } = {}) {
+  async pay(payee, amount, asset, options = {}) {
     const now = Date.now(); // the deadline counts from before the question
-    const fields = { creditor: accountOf(payee), amount_minor: this.#minor(amount, asset), asset };
+    const { id, mayWait, validForMs } = paymentOptions(options, { mayWait: false, validForMs: null });
+    const fields = { creditor: accountOf(payee), amount_minor: minorOf(this.network, amount, asset), asset };
+    const until = BigInt(now + this.#validity(mayWait, validForMs));
+    const kind = mayWait ? holdable(ZERO) : { kind: "TRANSFER", settle_by_ms: 0n };
     return underId(id, async (named) => {
-      const before = id === null ? null : await this.#ever(named, { forEver: false });
-      const outcome = before ?? (await this.#send({ ...fields, id: named }, now));
-      const meant = [toHex(fields.creditor), this.#text(fields.amount_minor, asset), asset];
-      if (`${[outcome.payee, outcome.amount, outcome.asset]}` === `${meant}`) return outcome;
-      throw new Refused("ID_TAKEN", `this id was used for something else, at ${outcome.place}: this payment was not made`);
+      const before = id === null ? null : await this.#servers.lookUp(named, { forEver: false });
+      const outcome = before ?? (await this.#send({ ...kind, ...fields, id: named, valid_until_ms: until }));
+      const meant = [toHex(fields.creditor), decimalOf(this.network, fields.amount_minor, asset), asset];
+      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${meant}`) throw idTaken(outcome);
+      return finalUnless(mayWait, outcome);
     });
   }
 
-  async #payRequest(asked, minor, named) {
+  /** Returns the current outcome of a payment (its outcome or its id), or null if the id is unused. */
+  async outcomeOf(payment) {
+    const id = typeof payment === "object" ? payment?.id : payment;
+    if ((id ?? null) === null) throw new Refused("BAD_FIELD", "pass a payment's outcome or its id");
+    const found = await this.#servers.lookUp(idOf(id), { forEver: true });
+    if (found !== null && (payment.digest ?? found.digest) !== found.digest) {
+      throw new OutcomeUnknown("a later payment has reused this id: check the account's history");
+    }
+    return found;
+  }
+
+  /** Waits for the final outcome of a held payment. Throws `OutcomeUnknown` after `timeoutMs`. */
+  async waitForOutcome(payment, { timeoutMs = Infinity } = {}) {
+    const untilMs = Date.now() + timeoutMs;
+    for (;;) {
+      let why;
+      try {
+        const found = await this.outcomeOf(payment);
+        if (found?.final) return found;
+        why = found === null ? "no payment has this id yet" : `it is ${found.status.toLowerCase()}`;
+      } catch (error) {
+        if (!(error instanceof OutcomeUnknown)) throw error;
+        why = error.message;
+      }
+      const leftMs = untilMs - Date.now();
+      if (!(leftMs > 0)) throw new OutcomeUnknown(`the payment has no final outcome yet (${why})`);
+      await new Promise((resolve) => setTimeout(resolve, Math.min(POLL_MS, leftMs)));
+    }
+  }
+
+  /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
+  async cancel(payment) {
+    const found = await this.outcomeOf(payment);
+    if (found === null) throw new Refused("NOT_WAITING", "this account has no payment with this id");
+    if (found.final) return found;
+    const decision = await this.#send({
+      kind: "DECIDE",
+      id: idOf(null),
+      valid_until_ms: BigInt(Date.now() + this.#validity(false, null)),
+      payment: fromHex(found.digest),
+      creditor: fromHex(found.payee),
+      asset: found.asset,
+      amount_minor: minorOf(this.network, found.amount, found.asset),
+      verdict: VERDICT_CANCEL,
+    });
+    if (decision.status !== "SETTLED" && decision.reason !== "NOT_WAITING") {
+      throw new Refused(decision.reason, "the ledger rejected the cancellation");
+    }
+    return { ...(await this.waitForOutcome(found, { timeoutMs: CLOCK_MARGIN_MS })), before: decision.status !== "SETTLED" };
+  }
+
+  async #payRequest(asked, minor, named, mayWait) {
     const signed = await this.rootKeys.haveSigned(asked);
     for (let number = 0; number < ATTEMPTS_MAX; number++) {
       const id = attemptId(asked, this.account, number, named);
       // It may have been paid while the badge counted: a payer who heard only "ask for a new request" would pay twice.
-      const outcome = signed ? await this.#attempt(asked, minor, id) : await this.#ever(id, { forEver: true });
+      const outcome = signed ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
       if (outcome === null) throw notSigned(asked, "of today");
-      if (outcome.status === "SETTLED" || !outcome.before) return outcome;
+      const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
+      if (failedBefore) continue;
+      if (outcome.payee !== asked.payee) throw idTaken(outcome);
+      return finalUnless(mayWait, outcome);
     }
     throw new Refused("BAD_FIELD", "too many attempts were rejected: ask the payee for a new request");
   }
 
-  async #attempt(asked, minor, id) {
+  async #attempt(asked, minor, id, mayWait) {
     const now = Date.now(); // the deadline counts from before the question
     const longest = Number(this.network.genesis.parameters.max_validity_ms);
-    const reserved = now + Math.min(VALID_MS, longest) + Math.min(CLOCK_MS, longest / 10) < asked.madeMs + 2 * longest;
+    const until = now + this.#validity(mayWait, null);
+    const reserved = until + Math.min(CLOCK_MS, longest / 10) < asked.madeMs + 2 * longest;
     const ended = now >= asked.untilMs;
-    const before = reserved && !ended ? null : await this.#ever(id, { forEver: true });
+    const before = await this.#servers.lookUp(id, { forEver: true }).catch((error) => {
+      // While the ledger reserves the id, the lookup only avoids a needless signature and rejection.
+      if (error instanceof OutcomeUnknown && reserved && !ended && !mayWait) return null;
+      throw error;
+    });
     if (before !== null) return before;
     if (ended) throw new Refused("SETTLE_BY_PASSED", "the request has ended: ask the payee for a new one");
     const fields = { creditor: asked.badge.account, amount_minor: minor, asset: asked.asset, id };
-    return this.#send({ ...fields, payload_root: asked.commitment, settle_by_ms: BigInt(asked.untilMs) }, now);
+    if (mayWait) {
+      const deadline = BigInt(Math.min(until, asked.untilMs));
+      return this.#send({ ...fields, ...holdable(asked.commitment), valid_until_ms: deadline });
+    }
+    const transfer = { kind: "TRANSFER", payload_root: asked.commitment, settle_by_ms: BigInt(asked.untilMs) };
+    return this.#send({ ...fields, ...transfer, valid_until_ms: BigInt(until) });
   }
 
-  async #send(fields, now) {
+  /** Returns a transaction's validity in milliseconds. A held payment expires at the end of it. */
+  #validity(mayWait, wantedMs) {
+    const longest = Number(this.network.genesis.parameters.max_validity_ms);
+    if (wantedMs === null) {
+      return mayWait ? Math.max(longest - CLOCK_MARGIN_MS, Math.floor(longest / 2)) : Math.min(VALID_MS, longest);
+    }
+    if (Number.isInteger(wantedMs) && wantedMs > 0 && wantedMs <= longest) return wantedMs;
+    throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${longest}`);
+  }
+
+  async #send(fields) {
     const { chain, genesis, separator } = this.network;
-    const valid = Math.min(VALID_MS, Number(genesis.parameters.max_validity_ms));
-    const envelope = { chain, lane: genesis.lane, account: fromHex(this.account), valid_until_ms: BigInt(now + valid), payload_root: ZERO };
-    const transfer = { kind: "TRANSFER", ...envelope, settle_by_ms: 0n, ...fields, witnesses: [] };
+    const envelope = { chain, lane: genesis.lane, account: fromHex(this.account), payload_root: ZERO };
+    const transfer = { ...envelope, ...fields, witnesses: [] };
     const digest = digestOf(separator, transfer);
-    const signature = secp256k1.sign(digest, this.secret, { prehash: false, lowS: true, format: "compact" });
-    transfer.witnesses = [{ suite: 0n, key: this.key, signature }];
-    const outcome = await this.#handedOver(toHex(encodeTransaction(transfer)), transfer, digest).catch(async (error) => {
+    transfer.witnesses = [await witnessOf(this.#signer, digest, typedDataOf(this.network, transfer))];
+    const outcome = await this.#servers.submit(toHex(encodeTransaction(transfer)), transfer, digest).catch(async (error) => {
       // Nodes that are full refuse a repeat as well: what has settled is never called refused.
-      const earlier = error instanceof Refused ? await this.#receipt(transfer.id) : null;
+      const earlier = error instanceof Refused ? await this.#servers.findReceipt(transfer.id) : null;
       if (earlier === null) throw error;
       return earlier;
     });
     if (outcome.reason !== "ID_TAKEN") return outcome;
-    const first = await this.#receipt(transfer.id);
+    const first = await this.#servers.findReceipt(transfer.id);
     if (first === null) throw new OutcomeUnknown("this id was used before, and nobody shows what for: do not pay in another way");
     return first;
   }
 
-  /** The same bytes to one node after the other, until one shows the receipt. `Refused` only if f+1 refuse them and none may have taken them. */
-  async #handedOver(raw, transfer, digest) {
-    let why = "too few nodes answered";
-    const refusals = [];
-    let left = false;
-    for (const node of this.nodes) {
-      try {
-        const body = JSON.stringify({ transactions: [raw], wait: "final" });
-        const { status, bytes } = await node("POST", "/v1/transactions", body);
-        const said = parse(bytes);
-        const result = said.get("results")?.[0];
-        if (result?.get("receipt")) return this.#verified(result.get("receipt"), transfer, { digest, raw });
-        const code = String(result?.get("reason") ?? said.get("code") ?? status);
-        const detail = String(result?.get("detail") ?? said.get("detail") ?? "");
-        if (result?.get("state") === "refused" || NOT_TAKEN.includes(status) || code === "NOT_READY") refusals.push(new Refused(code, detail));
-        else left = true;
-        why = detail || why;
-      } catch (error) {
-        if (error.sent !== false) left = true;
-        why = error.message;
-      }
-    }
-    if (left || refusals.length < this.needed) throw new OutcomeUnknown(`not known yet (${why}): call the same again`);
-    throw refusals[0];
-  }
-
-  /** The verified outcome of a receipt about our payment. `sent`: its digest and bytes; null for whatever took the id. */
-  #verified(document, { id }, sent) {
-    const proof = proofFromBytes(utf8(`${write(document, 2)}\n`), "receipt");
-    const verdict = verifyReceipt(proof, this.network);
-    if (!verdict.ok) throw new Error(`a node's receipt does not hold: ${verdict.checks.at(-1).sentence}`);
-    const { outcome, transaction } = proof;
-    const ours = equal(outcome.id, id) && toHex(outcome.account) === this.account;
-    if (!ours || (sent !== null && !equal(outcome.digest, sent.digest))) throw new Error("a node gave another payment's receipt");
-    // Anybody can sign our digest with a key of his own and have that rejected, while our bytes may settle yet.
-    if (sent !== null && UNAUTHORISED.includes(verdict.reason) && toHex(encodeTransaction(transaction)) !== sent.raw) {
-      throw new Error("a node gave the receipt of a stranger's copy");
-    }
-    if (!outcome.final) throw new OutcomeUnknown("the payment waits: ask again by the same call");
-    const paid = transaction.kind === "DECIDE" ? {} : transaction; // it names a payment of somebody else
-    return {
-      status: verdict.status,
-      reason: verdict.reason,
-      payer: this.account,
-      payee: toHex(paid.creditor ?? new Uint8Array()),
-      amount: this.#text(paid.amount_minor ?? 0n, paid.asset),
-      asset: paid.asset,
-      place: `${outcome.height}-${outcome.index}`,
-      id: toHex(outcome.id),
-      before: sent === null,
-      receipt: `${write(document, 2)}\n`,
-    };
-  }
-
-  /**
-   * What ever took an id of ours; null if f+1 nodes, or the books where nodes have pruned, know of nothing. Throws if nobody can tell.
-   * Without `forEver`, the two days for which the ledger reserves an id do where nodes have pruned and there are no books.
-   */
-  async #ever(id, { forEver }) {
-    const answers = await Promise.all(this.nodes.map((node) => this.#asked(node, id)));
-    const count = (...words) => answers.filter((each) => words.includes(each)).length;
-    const found = answers.find((each) => each instanceof Object);
-    if (found) return found;
-    if (count(NEVER) >= this.needed) return null;
-    if (this.books.length > 0) {
-      const height = await this.#height(); // books that lag, or are being made anew, know of nothing either
-      const kept = await Promise.all(this.books.map((each) => this.#asked(each, id, `?min_height=${height ?? 0}`)));
-      const remembered = kept.find((each) => each instanceof Object);
-      if (remembered) return remembered;
-      if (height !== null && kept.includes(NEVER) && count(USED) < this.needed) return null;
-    } else if (!forEver && count(USED) === 0 && count(NEVER, PRUNED) >= this.needed) {
-      return null;
-    }
-    throw new OutcomeUnknown("nothing was sent: nobody who answers can say whether this was paid before");
-  }
-
-  /** A height that f+1 nodes have reached, so an honest one has; null if too few answer. */
-  async #height() {
-    const said = await Promise.allSettled(this.nodes.map(async (node) => Number(parse((await node("GET", "/v1/status", null)).bytes).get("height"))));
-    const heights = said.map(({ value }) => value).filter(Number.isSafeInteger);
-    return heights.sort((one, other) => other - one)[this.needed - 1] ?? null;
-  }
-
-  async #receipt(id) {
-    const answers = await Promise.all([...this.nodes, ...this.books].map((each) => this.#asked(each, id)));
-    return answers.find((each) => each instanceof Object) ?? null;
-  }
-
-  /** One server's verified receipt, or what it says instead. */
-  async #asked(server, id, query = "") {
-    try {
-      const { status, bytes } = await server("GET", `/v1/receipts/${this.account}/${toHex(id)}${query}`, null);
-      if (status === 410) return (parse(bytes).get("height") ?? null) === null ? PRUNED : USED;
-      if (status !== 200) return status === 404 ? NEVER : SILENT;
-      const found = this.#verified(parse(bytes), { id }, null);
-      return NO_ID.includes(found.reason) ? NEVER : found;
-    } catch (error) {
-      if (error instanceof OutcomeUnknown) throw error;
-      return SILENT;
-    }
-  }
-
   #rootAccount() {
+    if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
     const own = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compare(key, this.key) === 0));
     if (own === undefined) throw new Refused("BAD_FIELD", "no bank's key: say the account as well");
     return toHex(tagged("account-id", bigEndian(this.network.chain, 8), bigEndian(own.id, 4), bigEndian(0n, 8)).subarray(0, 20));
   }
+}
 
-  #places(asset) {
-    return decimalsOf(asset, this.network.genesis.assets);
-  }
+/** The fields that make a transaction a payment that may be held. */
+const holdable = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
 
-  /** Minor units of a text such as "12.50": a number would be rounded. */
-  #minor(amount, asset) {
-    const places = this.#places(asset);
-    const found = typeof amount === "string" ? /^(0|[1-9][0-9]*)(?:\.([0-9]+))?$/.exec(amount) : null;
-    const minor = found && (found[2] ?? "").length <= places ? BigInt(found[1] + (found[2] ?? "").padEnd(places, "0")) : 0n;
-    if (minor === 0n) throw new Refused("BAD_FIELD", `an amount is text such as "12.50", not ${amount}`);
-    return minor;
-  }
+const idTaken = ({ place }) =>
+  new Refused("ID_TAKEN", `this id was used for something else, at ${place}: this payment was not made`);
 
-  #text(minor, asset) {
-    const places = asset === undefined ? 0 : this.#places(asset);
-    const digits = String(minor).padStart(places + 1, "0");
-    return places === 0 ? digits : `${digits.slice(0, -places)}.${digits.slice(-places)}`;
-  }
+/** Only a caller that passed `mayWait` receives an outcome that is not final. */
+function finalUnless(mayWait, outcome) {
+  if (outcome.final || mayWait) return outcome;
+  const status = outcome.status.toLowerCase();
+  throw new OutcomeUnknown(`an earlier payment under this id is ${status}: repeat this call later`);
 }
 
 /** What `pay` returns under this id. Where none is given, one is drawn, and an error names it: without it the call would pay anew. */
@@ -258,6 +233,7 @@ async function underId(id, pay) {
   try {
     return await pay(named);
   } catch (error) {
+    if (!Object.isExtensible(error)) throw error; // a signer hook may throw anything
     error.id = id ?? toHex(named);
     if (id === null && error instanceof OutcomeUnknown) error.message += `, with { id: "${error.id}" }`;
     throw error;

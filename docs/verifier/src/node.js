@@ -1,5 +1,7 @@
 // The package's face in Node: `open("folder", { as: "bank-a" })` reads what the bank's operator gave you, and knows each node by its pinned key.
 
+import "./node_crypto.js";
+
 import { createDecipheriv, createHash, pbkdf2Sync, scryptSync } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { Agent, request } from "node:https";
@@ -14,27 +16,30 @@ import { Refused } from "./refused.js";
 
 export { Network, OutcomeUnknown } from "./network.js";
 export { Refused } from "./refused.js";
-export { verdictOf } from "./verdict.js";
+export { paymentVerdictOf as verdictOf } from "./verdict.js";
 
+/** Time limits for the TCP and TLS handshakes, and for a whole request including them. */
+const CONNECT_MS = 10_000;
 const ANSWER_MS = 30_000;
 const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
 const SCRYPT_BYTES_MAX = 1024 ** 3;
 
 /**
  * `folder`: of network.json, or that file. `as`: whose keystore and token lie in it. Or say them: `keystore` (a file) and `password`, or
- * `secret` (hex); `token`; `account`, for a bank's customer.
+ * `secret` (hex), or a `signer` hook; `token`; `account`, for a bank's customer.
  */
-export async function open(folder, { as = "", keystore, password, secret, token, account = null } = {}) {
+export async function open(folder, { as = "", keystore, password, secret, signer, token, account = null } = {}) {
   const file = folder.endsWith(".json") ? folder : join(folder, "network.json");
   const home = dirname(file);
   const network = JSON.parse(readFileSync(file, "utf8"));
   const lines = (name) => readFileSync(join(home, name), "utf8").split(/\r?\n/, 1)[0];
   const named = keystore ?? join(home, `wallets/${as}.keystore.json`);
-  const opened = secret ?? secretOf(JSON.parse(readFileSync(named, "utf8")), password ?? lines(`wallets/${as}.password`));
+  const stored = () => secretOf(JSON.parse(readFileSync(named, "utf8")), password ?? lines(`wallets/${as}.password`));
+  const opened = secret ?? (signer ? undefined : stored());
   const bearer = token ?? (existsSync(join(home, `tokens/${as}.jwt`)) ? lines(`tokens/${as}.jwt`).trim() : "");
   const ways = (entries) => (Array.isArray(entries) ? entries : []).map((entry) => pinned(entry, bearer));
   const genesis = readFileSync(join(home, network.genesis));
-  return new Network({ genesis, nodes: ways(network.endpoints), books: ways(network.books), secret: opened, account });
+  return new Network({ genesis, nodes: ways(network.endpoints), books: ways(network.books), secret: opened, signer, account });
 }
 
 /** Asks one server. Its key is compared before the token or anything else is sent. */
@@ -42,8 +47,12 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
   const agent = new Agent({ keepAlive: true, maxSockets: 8 });
   agent.createConnection = (options, done) => {
     const socket = connect({ ...options, rejectUnauthorized: false, minVersion: "TLSv1.3" });
+    const late = () => socket.destroy(new Error(`${name} did not complete the TLS handshake`));
+    const timer = setTimeout(late, CONNECT_MS).unref();
+    socket.unref(); // only the timer of a request that is still awaited keeps the process alive
     socket.once("error", done);
     socket.once("secureConnect", () => {
+      clearTimeout(timer);
       socket.removeListener("error", done);
       const key = socket.getPeerX509Certificate().publicKey.export({ type: "spki", format: "der" });
       const genuine = createHash("sha256").update(key).digest("hex") === pin.replace(/^0x/, "").toLowerCase();
@@ -53,12 +62,13 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
     });
   };
   const headers = { Authorization: `Bearer ${token}` };
-  return (method, path, body) =>
-    new Promise((resolve, reject) => {
+  return (method, path, body, abandoned) => {
+    let timer;
+    return new Promise((resolve, reject) => {
       let sent = false;
       const fail = (error) => reject(Object.assign(error, { sent }));
       const typed = body === null ? headers : { ...headers, "Content-Type": "application/json", "Content-Length": Buffer.byteLength(body) };
-      const call = request(new URL(path, url), { method, agent, headers: typed, timeout: ANSWER_MS }, (answer) => {
+      const call = request(new URL(path, url), { method, agent, headers: typed }, (answer) => {
         const pieces = [];
         let size = 0;
         answer.on("data", (piece) => {
@@ -69,11 +79,20 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
         answer.on("end", () => resolve({ status: answer.statusCode, bytes: new Uint8Array(Buffer.concat(pieces)) }));
         answer.on("error", fail);
       });
-      call.on("socket", () => (sent = true));
-      call.on("timeout", () => call.destroy(new Error(`${name} does not answer`)));
+      timer = setTimeout(() => {
+        call.destroy();
+        fail(new Error(`${name} did not respond within ${ANSWER_MS / 1000} s`));
+      }, ANSWER_MS);
+      // An abandoned request runs on, so that its connection can be reused.
+      abandoned?.addEventListener("abort", () => timer.unref());
+      call.on("socket", (socket) => {
+        sent = true;
+        socket.unref();
+      });
       call.on("error", fail);
       call.end(body ?? undefined);
-    });
+    }).finally(() => clearTimeout(timer));
+  };
 }
 
 /** The key of an Ethereum keystore, version 3. An accented letter has several spellings: each is tried. */

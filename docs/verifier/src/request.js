@@ -10,6 +10,10 @@ import { unpacked } from "./unpacking.js";
 
 const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 const CLOCK_MS = 300_000;
+/** What mail programs, messengers and editors insert into a long text, including quotation markers. */
+const BREAK = /[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+/;
+/** Limits of the Python SDK: breaks that are tried as the end of a request, and its length. */
+const [BREAKS_MAX, LETTERS_MAX] = [256, 4_096];
 const wrong = (detail) => new Refused("BAD_FIELD", detail);
 
 /** The request of a text or a link, offline: its badge is checked against the bank's keys of genesis, which it may have replaced since. */
@@ -48,28 +52,36 @@ export function uncheckedRequest(text, network, nowMs = Date.now()) {
   return { ...request, bank: bank.name };
 }
 
-/** The fields of a text among words, or of one that was broken into lines. */
+/** Returns the fields of a request that may be wrapped, quoted in a mail, or followed by words. */
 function decoded(text) {
-  const plain = String(text).replace(/%([0-7][0-9a-fA-F])/g, (_, digits) => String.fromCharCode(parseInt(digits, 16))).toUpperCase();
-  try {
-    return decodedWhole(plain);
-  } catch (error) {
-    if (!(error instanceof Refused)) throw error;
-    return decodedWhole(plain.replace(/[\s\u00ad\u200b-\u200f\u2060\ufeff]+/g, ""));
+  const plain = String(text).replace(/(?:%[0-9a-f]{2})+/gi, unescaped).toUpperCase();
+  const pieces = plain.split(BREAK);
+  const found = /(TALLYSTICK:)([A-Z2-7]+)/.exec(pieces.join(""));
+  if (found === null) throw wrong("this is not a payment request: it begins with TALLYSTICK:");
+  // Words that follow the request are now joined to it. It ends at one of the breaks, and the
+  // checksum shows at which.
+  const [, scheme, letters] = found;
+  let offset = -found.index - scheme.length;
+  const breaks = pieces.map((piece) => (offset += piece.length)).filter((at) => at > 0 && at < letters.length);
+  for (const end of [letters.length, ...breaks.slice(0, BREAKS_MAX)]) {
+    const fields = end <= LETTERS_MAX ? decodedLetters(letters.slice(0, end)) : null;
+    if (fields !== null) return fields;
   }
+  throw wrong("a part of the payment request is missing or mistyped: copy all of it, or scan it again");
 }
 
-function decodedWhole(plain) {
-  const found = /TALLYSTICK:([A-Z2-7]+)/.exec(plain);
-  if (found === null) throw wrong("this is not a payment request: it begins with TALLYSTICK:");
+const unescaped = (escapes) => new TextDecoder().decode(fromHex(escapes.replaceAll("%", "")));
+
+/** Returns the fields, or null if the checksum or the encoding is wrong. */
+function decodedLetters(letters) {
   try {
-    const joined = bytesOf(found[1]);
+    const joined = bytesOf(letters);
     const raw = joined.subarray(0, -4);
-    if (!equal(tagged("short-text", raw).subarray(0, 4), joined.subarray(-4))) throw wrong("");
+    if (!equal(tagged("short-text", raw).subarray(0, 4), joined.subarray(-4))) return null;
     return fieldsOf(unpacked(raw));
   } catch (error) {
     if (!(error instanceof Refused || error instanceof TypeError)) throw error;
-    throw wrong("a part of the payment request is missing or mistyped: copy all of it, or scan it again");
+    return null;
   }
 }
 

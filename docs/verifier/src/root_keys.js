@@ -1,6 +1,7 @@
 // Checks a badge against the root keys that its bank has today, as f+1 nodes tell them.
 
 import { fromHex, toHex } from "./bytes.js";
+import { abandoning } from "./gather.js";
 import { parse } from "./json.js";
 import { Refused } from "./refused.js";
 import { bankOf, isSigned } from "./request.js";
@@ -48,7 +49,7 @@ export class RootKeys {
       if (root === TOO_OLD || said.filter((each) => each === said.at(-1)).length < this.needed) throw new Error("too few so far");
       return root;
     };
-    const root = await Promise.any(this.nodes.map(agreed)).catch(() => null);
+    const root = await abandoning(this.nodes, (nodes) => Promise.any(nodes.map(agreed))).catch(() => null);
     if (root !== null) return root;
     // Nodes of an older release cannot tell. Then genesis counts, unless a single node knows other keys.
     if (said.length >= this.needed && said.every((each) => each === TOO_OLD || each === named(bank))) return bank;

@@ -2,8 +2,9 @@
 
 import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes } from "./document.js";
 import { Refused } from "./refused.js";
-import { networkOf, verifyAbsence, verifyReceipt, verifyRecord } from "./verify.js";
+import { EXIT_INTERIM, networkOf, verifyAbsence, verifyReceipt, verifyRecord } from "./verify.js";
 
+const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT"];
 const VERIFY = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyRecord };
 
 /**
@@ -13,6 +14,18 @@ const VERIFY = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyR
 export function verdictOf(proofBytes, genesisBytes) {
   const network = readAs("genesis", () => networkOf(genesisFromBytes(genesisBytes)));
   return network.refused === undefined ? verdictIn(network, proofBytes) : network;
+}
+
+/**
+ * The npm package's `verdictOf`. `genuine`: the proof verifies. `ok`: it also states a final
+ * result, so a held payment is not ok. `paid`: it proves a settled payment of a known kind.
+ */
+export function paymentVerdictOf(proofBytes, genesisBytes) {
+  const verdict = verdictOf(proofBytes, genesisBytes);
+  const genuine = verdict.ok === true;
+  const kind = () => proofFromBytes(proofBytes, "receipt").transaction.kind;
+  const paid = verdict.status === "SETTLED" && MOVES_MONEY.includes(kind());
+  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, paid };
 }
 
 /** The same for one network and many proofs. */

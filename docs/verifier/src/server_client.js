@@ -1,0 +1,142 @@
+// Submits one account's transactions to the nodes, and looks up their outcomes at the nodes and the
+// books service. Every outcome that it returns has a verified receipt.
+
+import { decimalOf } from "./amounts.js";
+import { equal, toHex, utf8 } from "./bytes.js";
+import { encodeTransaction, proofFromBytes } from "./document.js";
+import { gather, hedge } from "./gather.js";
+import { parse, write } from "./json.js";
+import { movedIn } from "./outcome.js";
+import { Refused } from "./refused.js";
+import { OutcomeUnknown } from "./unknown.js";
+import { verifyReceipt } from "./verify.js";
+
+const PAYMENT_KINDS = ["TRANSFER", "PAYMENT"];
+const UNAUTHORISED = ["UNKNOWN_ACCOUNT", "WRONG_KEYS"];
+const NO_ID = [...UNAUTHORISED, "ID_TAKEN"];
+/** Answers by which a node says that it took nothing of a request. After any other, it may have. */
+const NOT_TAKEN = [400, 401, 403, 413, 429];
+/** What a server says of an id, beside a receipt: never used; perhaps in a pruned block; used in a pruned block; nothing. */
+const [NEVER, PRUNED, USED, SILENT] = ["never", "pruned", "used", "silent"];
+
+export class ServerClient {
+  /** `needed`: how many nodes must agree where there is no proof. */
+  constructor({ network, nodes, books, account, needed }) {
+    Object.assign(this, { network, nodes, books, account, needed });
+  }
+
+  /** The same bytes to one node after the other, until one shows the receipt. `Refused` only if f+1 refuse them and none may have taken them. */
+  async submit(raw, transfer, digest) {
+    let why = "too few nodes answered";
+    const refusals = [];
+    let left = false;
+    const outcome = await hedge(this.nodes, async (node) => {
+      try {
+        const body = JSON.stringify({ transactions: [raw], wait: "final" });
+        const { status, bytes } = await node("POST", "/v1/transactions", body);
+        const said = parse(bytes);
+        const result = said.get("results")?.[0];
+        if (result?.get("receipt")) return this.#verified(result.get("receipt"), transfer, { digest, raw });
+        const code = String(result?.get("reason") ?? said.get("code") ?? status);
+        const detail = String(result?.get("detail") ?? said.get("detail") ?? "");
+        if (result?.get("state") === "refused" || NOT_TAKEN.includes(status) || code === "NOT_READY") refusals.push(new Refused(code, detail));
+        else left = true;
+        why = detail || why;
+      } catch (error) {
+        if (error.sent !== false) left = true;
+        why = error.message;
+      }
+      return null;
+    });
+    if (outcome !== null) return outcome;
+    if (left || refusals.length < this.needed) throw new OutcomeUnknown(`not known yet (${why}): call the same again`);
+    throw refusals[0];
+  }
+
+  /** The verified outcome of a receipt about our payment. `sent`: its digest and bytes; null for whatever took the id. */
+  #verified(document, { id }, sent) {
+    const proof = proofFromBytes(utf8(`${write(document, 2)}\n`), "receipt");
+    const verdict = verifyReceipt(proof, this.network);
+    if (!verdict.ok) throw new Error(`a node's receipt does not hold: ${verdict.checks.at(-1).sentence}`);
+    const { outcome, transaction } = proof;
+    const ours = equal(outcome.id, id) && toHex(outcome.account) === this.account;
+    if (!ours || (sent !== null && !equal(outcome.digest, sent.digest))) throw new Error("a node gave another payment's receipt");
+    // Anybody can sign our digest with a key of his own and have that rejected, while our bytes may settle yet.
+    if (sent !== null && UNAUTHORISED.includes(verdict.reason) && toHex(encodeTransaction(transaction)) !== sent.raw) {
+      throw new Error("a node gave the receipt of a stranger's copy");
+    }
+    const paid = PAYMENT_KINDS.includes(transaction.kind) ? transaction : {};
+    const moved = verdict.status === "SETTLED" && paid.asset ? (movedIn(outcome) ?? paid.amount_minor) : 0n;
+    return {
+      status: verdict.status,
+      final: outcome.final,
+      reason: verdict.reason,
+      payer: this.account,
+      payee: toHex(paid.creditor ?? new Uint8Array()),
+      amount: decimalOf(this.network, paid.amount_minor ?? 0n, paid.asset),
+      moved: decimalOf(this.network, moved, paid.asset),
+      asset: paid.asset,
+      place: `${outcome.height}-${outcome.index}`,
+      id: toHex(outcome.id),
+      digest: toHex(outcome.digest),
+      before: sent === null,
+      receipt: `${write(document, 2)}\n`,
+    };
+  }
+
+  /**
+   * What ever took an id of ours; null if f+1 nodes, or the books where nodes have pruned, know of nothing. Throws if nobody can tell.
+   * Without `forEver`, the two days for which the ledger reserves an id do where nodes have pruned and there are no books.
+   */
+  async lookUp(id, { forEver }) {
+    const enough = (answers) => answers.filter((each) => each === NEVER || isOutcome(each)).length >= this.needed;
+    const answers = await gather(this.nodes, (node) => this.#asked(node, id), { conclusive: isFinal, enough });
+    const count = (...words) => answers.filter((each) => words.includes(each)).length;
+    const found = latest(answers);
+    if (found) return found;
+    if (count(NEVER) >= this.needed) return null;
+    if (this.books.length > 0) {
+      const height = await this.#height(); // books that lag, or are being made anew, know of nothing either
+      const ask = (each) => this.#asked(each, id, `?min_height=${height ?? 0}`);
+      const kept = await gather(this.books, ask, { conclusive: isFinal });
+      const remembered = latest(kept);
+      if (remembered) return remembered;
+      if (height !== null && kept.includes(NEVER) && count(USED) < this.needed) return null;
+    } else if (!forEver && count(USED) === 0 && count(NEVER, PRUNED) >= this.needed) {
+      return null;
+    }
+    throw new OutcomeUnknown("nothing was sent: nobody who answers can say whether this was paid before");
+  }
+
+  /** A height that f+1 nodes have reached, so an honest one has; null if too few answer. */
+  async #height() {
+    const ask = async (node) => Number(parse((await node("GET", "/v1/status", null)).bytes).get("height"));
+    const enough = (said) => said.filter(Number.isSafeInteger).length >= 2 * this.needed - 1;
+    const said = await gather(this.nodes, (node) => ask(node).catch(() => null), { enough });
+    const heights = said.filter(Number.isSafeInteger);
+    return heights.sort((one, other) => other - one)[this.needed - 1] ?? null;
+  }
+
+  async findReceipt(id) {
+    const until = { conclusive: isFinal, enough: (answers) => answers.some(isOutcome) };
+    return latest(await gather([...this.nodes, ...this.books], (each) => this.#asked(each, id), until));
+  }
+
+  /** One server's verified receipt, or what it says instead. */
+  async #asked(server, id, query = "") {
+    try {
+      const { status, bytes } = await server("GET", `/v1/receipts/${this.account}/${toHex(id)}${query}`, null);
+      if (status === 410) return (parse(bytes).get("height") ?? null) === null ? PRUNED : USED;
+      if (status !== 200) return status === 404 ? NEVER : SILENT;
+      const found = this.#verified(parse(bytes), { id }, null);
+      return NO_ID.includes(found.reason) ? NEVER : found;
+    } catch {
+      return SILENT;
+    }
+  }
+}
+
+const isOutcome = (answer) => answer instanceof Object;
+const isFinal = (answer) => isOutcome(answer) && answer.final;
+/** Returns the outcome among these responses, or null. A lagging node may still report a hold. */
+const latest = (answers) => answers.find(isFinal) ?? answers.find(isOutcome) ?? null;
