@@ -11,8 +11,8 @@ import typer
 
 from tallystick.network.installing import pip_install
 from tallystick.network.wire.faults import OperationalError, Refused
+from tallystick.node.cli.books_session import CommandError, erased_ids, reporting_errors
 from tallystick.node.cli.output import fail, say, words_of
-from tallystick.node.cli.people.session import CommandError, erased_ids, reporting_errors
 from tallystick.node.storage.folder_contents import is_unused
 
 books_app = typer.Typer(
@@ -168,7 +168,7 @@ def restore(
     from tallystick.node.books.backup import restoration
     from tallystick.node.books.backup.manifest import read_manifest
     from tallystick.node.books.config import database_url, load_config
-    from tallystick.node.cli.people.kinds import KINDS
+    from tallystick.node.cli.record_kinds import KINDS
     from tallystick.node.people.vault import open_vault
     from tallystick.wallet.network_file import NetworkFile
 

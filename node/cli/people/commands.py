@@ -15,8 +15,8 @@ import typer
 from tallystick.network.durable import check_writable, write_output
 from tallystick.network.wire.faults import OperationalError
 from tallystick.node.cli.books import Config, Json, books_need
+from tallystick.node.cli.books_session import CommandError, erased_ids, run_with_books
 from tallystick.node.cli.output import say
-from tallystick.node.cli.people.session import CommandError, erased_ids, run_with_books
 
 if TYPE_CHECKING:
     from tallystick.node.books.config import BooksConfig
@@ -49,8 +49,8 @@ def _installed() -> None:
 def show(person: Person, config: Config, as_json: Json = False) -> None:
     """Show everything that is known about somebody, and from when on it may be erased."""
     from tallystick.node.books.forgetting import known_about
-    from tallystick.node.cli.people.kinds import KINDS
     from tallystick.node.cli.people.showing import document_of, lines_of
+    from tallystick.node.cli.record_kinds import KINDS
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         known = await known_about(books, KINDS, await _one(books, person))
@@ -70,8 +70,8 @@ def export(
 ) -> None:
     """Write everything that is known about somebody into a file to hand over to him, with all his payments (GDPR, articles 15 and 20)."""
     from tallystick.node.books.forgetting import known_about, payments_of
-    from tallystick.node.cli.people.kinds import KINDS
     from tallystick.node.cli.people.showing import document_of, payment_document
+    from tallystick.node.cli.record_kinds import KINDS
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
@@ -149,7 +149,7 @@ def separate(
     Together they become a person of their own, with the records that name them.
     """
     from tallystick.node.books import separation
-    from tallystick.node.cli.people.kinds import KINDS
+    from tallystick.node.cli.record_kinds import KINDS
     from tallystick.node.people.marks import NAME, marks_typed
 
     async def work(books: "Books", _: "BooksConfig") -> None:
@@ -188,7 +188,7 @@ def repair(
     The services may keep running.
     """
     from tallystick.node.books import reconciliation
-    from tallystick.node.cli.people.kinds import KINDS
+    from tallystick.node.cli.record_kinds import KINDS
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         reconciliation.log_erasures(books.keys, erased_ids(certificates or ()))
@@ -216,8 +216,8 @@ async def _erase(
 ) -> None:
     from tallystick.network.wire.genesis import genesis_hash
     from tallystick.node.books import forgetting
-    from tallystick.node.cli.people.kinds import KINDS
     from tallystick.node.cli.people.showing import OUTSIDE, lines_of
+    from tallystick.node.cli.record_kinds import KINDS
     from tallystick.node.people.certificate import Erased, signed
 
     check_writable(file, replace=False)
@@ -292,8 +292,8 @@ def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
 async def _one(books: "Books", text: str) -> "PersonId":
     """Return the only person whom `text` identifies, after applying directory corrections."""
     from tallystick.node.books.separation import apply_corrections
-    from tallystick.node.cli.people.kinds import KINDS
     from tallystick.node.cli.people.showing import several
+    from tallystick.node.cli.record_kinds import KINDS
 
     for each in books.keys.meant(text):
         await apply_corrections(books, KINDS, each)

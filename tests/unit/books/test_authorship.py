@@ -11,7 +11,7 @@ from tallystick.node.books.giving_verdicts import give_verdict
 from tallystick.node.books.kept import notes, verdicts
 from tallystick.node.books.reconciliation import prepare
 from tallystick.node.books.seeing import Viewer
-from tallystick.node.cli.people.kinds import KINDS
+from tallystick.node.cli.record_kinds import KINDS
 from tallystick.node.people.marks import account_mark
 from tests.books.ledgers import ALDER, filled_books
 from tests.books.noticed import noticed_town

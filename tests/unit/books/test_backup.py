@@ -22,7 +22,7 @@ from tallystick.node.books.following.alarms import AlarmKind, alarms_about
 from tallystick.node.books.forgetting import erase, known_about
 from tallystick.node.books.kept import notes, references
 from tallystick.node.books.snapshot import Books
-from tallystick.node.cli.people.kinds import KINDS
+from tallystick.node.cli.record_kinds import KINDS
 from tallystick.node.people.key_upgrade import ALL_TABLES
 from tallystick.node.people.vault import open_vault
 from tests.books.customers import BANK, two_customers

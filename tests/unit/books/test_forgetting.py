@@ -14,8 +14,8 @@ from tallystick.node.books.database import open_database
 from tallystick.node.books.forgetting import erase, known_about
 from tallystick.node.books.kept import notes, references
 from tallystick.node.books.places import Place
-from tallystick.node.cli.people.kinds import KINDS
 from tallystick.node.cli.people.showing import document_of, lines_of
+from tallystick.node.cli.record_kinds import KINDS
 from tallystick.node.people.store import link
 from tallystick.node.relay.events import common_headers, message_of, source_of
 from tallystick.node.relay.next_events import Wanted as RelayWanted

@@ -12,8 +12,8 @@ from tallystick.node.books.forgetting import erase, known_about
 from tallystick.node.books.kept import notes, references
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.telling import webhooks
-from tallystick.node.cli.people.kinds import KINDS
 from tallystick.node.cli.people.showing import document_of
+from tallystick.node.cli.record_kinds import KINDS
 from tallystick.node.people import persons
 from tallystick.node.people.marks import account_mark, iban_mark
 from tests.books.customers import BANK

@@ -5,8 +5,9 @@ from sqlalchemy import inspect, text
 
 from tallystick.network.wire.faults import OperationalError
 from tallystick.node.people import key_upgrade
+from tallystick.node.people.key_merge import merge, open_key_backup
 from tallystick.node.people.vault import Vault
-from tests.books.keys import write_format_1
+from tests.books.keys import new_vault, write_format_1
 
 SECRET = b"the store secret"
 ERIKA, HER_ACCOUNT, MAX = (bytes([number]) * 16 for number in (1, 2, 3))
@@ -77,3 +78,16 @@ def test_an_interrupted_or_mismatched_migration_changes_nothing(old, monkeypatch
     assert all(each in contents(old) for each in PLAIN)
     old.begin(SECRET)
     assert old.meant("Erika Mustermann") == [ERIKA]
+
+
+def test_a_backup_from_before_the_upgrade_restores_into_the_new_format(old, tmp_path):
+    sealed = old.seal([ERIKA], b"rent", "message")
+    old.keys.copy_to(tmp_path / "backup.sqlite")
+    new = new_vault(tmp_path)
+    with open_key_backup(tmp_path / "backup.sqlite", SECRET) as backup:
+        merge(new.keys, backup)
+    new.begin(SECRET)
+    assert new.meant("Erika Mustermann") == [ERIKA]
+    assert new.held(ERIKA) == ("Amtsgericht", 7)
+    assert new.open([ERIKA], sealed, "message") == b"rent"
+    new.close()

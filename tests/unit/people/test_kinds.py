@@ -3,11 +3,11 @@
 import re
 from pathlib import Path
 
-from tallystick.node.cli.people import kinds
+from tallystick.node.cli import record_kinds as kinds
 
 
 def test_every_kind_of_record_is_joined():
-    node = Path(kinds.__file__).parents[2]
+    node = Path(kinds.__file__).parents[1]
     made = [
         name
         for path in node.rglob("*.py")
