@@ -1,5 +1,6 @@
 """What can go wrong for an app: `from tallystick.errors import OutcomeUnknown`. Each is explained in `wallet.errors`."""
 
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.errors import (
     Archived,
     BadFile,
@@ -7,7 +8,6 @@ from tallystick.wallet.errors import (
     BadProof,
     Closed,
     Denied,
-    Held,
     NoRights,
     NotFound,
     NotSent,

@@ -17,10 +17,11 @@ from tallystick.network.proofs.receipts import Bundle, BundleItem
 from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
 from tallystick.wallet.answers import BulkAnswer, BulkResult, read_bulk
 from tallystick.wallet.checking import Checker
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Interim, is_final
 from tallystick.wallet.core.signed import Signed
 from tallystick.wallet.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
-from tallystick.wallet.errors import Denied, Held, NotTaken, OutcomeUnknown, Untrusted, WalletError
+from tallystick.wallet.errors import Denied, NotTaken, OutcomeUnknown, Untrusted, WalletError
 from tallystick.wallet.request_ids import marked, request_id
 from tallystick.wallet.retrying import ATTEMPT_MS_MAX, Retrying, Tracker, told_of_before
 

@@ -8,6 +8,7 @@ Decided here: what counts as the end. Not here: who may decide (the ledger says)
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
@@ -19,7 +20,7 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Payment, Ruling, Subject
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.core import waiting
 from tallystick.wallet.core.limits import Limits, limits_of
 from tallystick.wallet.core.outcomes import (
@@ -46,6 +47,8 @@ AT_ONCE: Final = 16
 """Receipts that are asked for at the same time."""
 ASKED_EVERY_S: Final = 2.0
 """How often a node is asked for the end of a payment that waits for a person."""
+
+log = logging.getLogger("tallystick.wallet")
 
 
 class Deciding(Governing):
@@ -105,12 +108,15 @@ class Deciding(Governing):
         return found
 
     async def _proven_case(self, case: CaseAnswer) -> WaitingPayment | None:
-        """The case with its verified receipt; None if it waits no more."""
+        """The case with its verified receipt; None if it waits no more, or is of a later kind."""
         payer, id_ = bytes.fromhex(case.payment.payer.account), bytes.fromhex(case.payment.id)
         found = await self.reader.resolve(
             AccountId(payer), PaymentId(id_), bytes.fromhex(case.digest)
         )
         if not isinstance(found, Interim):
+            return None
+        if later_kind(found.receipt.transaction) is not None:
+            log.warning("skipped held transaction %s: upgrade tallystick to read it", case.digest)
             return None
         signed = decode(found.receipt.transaction)
         usual, asset = case.usual, getattr(signed, "asset", "")

@@ -17,6 +17,7 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.checking import Checker
 from tallystick.wallet.core.build import same_intent
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import (
     FinalOutcome,
     Interim,
@@ -25,7 +26,7 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     before,
 )
-from tallystick.wallet.errors import Held, NotSent, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.node_reader import Reader
 from tallystick.wallet.used_ids import NoOutcome, UsedIds
 

@@ -7,14 +7,11 @@ ordering, nodes that lie, networks out of reach, and above all `OutcomeUnknown`:
 from collections.abc import Callable
 from decimal import Decimal
 from functools import wraps
-from typing import TYPE_CHECKING, ParamSpec, Self, TypeVar
+from typing import ParamSpec, Self, TypeVar
 
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import BY_CODE, RejectReason
 from tallystick.wallet.reference import Reference
-
-if TYPE_CHECKING:
-    from tallystick.wallet.core.outcomes import Interim
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -205,19 +202,6 @@ class OutcomeUnknown(WalletError):
     def __init__(self, sentence: str, reference: Reference, *, hint: str = "") -> None:
         super().__init__(sentence, hint=hint)
         self.reference = reference
-
-
-class Held(OutcomeUnknown):
-    """The payment is held for manual review, with its funds reserved. Do not pay it again."""
-
-    hint = "Do not pay again. Repeat the call, or use `wallet.end_of`, to get the final outcome."
-
-    outcome: "Interim"
-    """The verified interim outcome."""
-
-    def __init__(self, outcome: "Interim", context: str = "The payment is not final") -> None:
-        super().__init__(f"{context}: {outcome.sentence}", outcome.reference)
-        self.outcome = outcome
 
 
 _AN_ACCOUNT = "`tallystick account open` says an account's id; the address of a key is not one."

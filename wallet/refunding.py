@@ -16,12 +16,12 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.core import build, waiting
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.refunds import refund_id, refund_label
 from tallystick.wallet.errors import (
     Denied,
-    Held,
     NotFound,
     NotSent,
     OutcomeUnknown,

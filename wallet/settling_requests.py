@@ -19,6 +19,7 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.checking import Checker
 from tallystick.wallet.core import build, waiting
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import (
     FinalOutcome,
     Interim,
@@ -32,7 +33,6 @@ from tallystick.wallet.core.payment_request import CLOCK_MS, ENDED, PaymentReque
 from tallystick.wallet.endpoints import Endpoints
 from tallystick.wallet.errors import (
     Archived,
-    Held,
     NotSent,
     OutcomeUnknown,
     Unreachable,

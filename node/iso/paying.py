@@ -51,9 +51,10 @@ from tallystick.node.iso.verdicts import (
     refused,
 )
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
 from tallystick.wallet.core.signed import Signed, unseal
-from tallystick.wallet.errors import Held, NotTaken, WalletError
+from tallystick.wallet.errors import NotTaken, WalletError
 
 SEND_S: Final = 30.0
 """For so long one call asks for outcomes. What has none then is asked for again later."""

@@ -25,10 +25,10 @@ from tallystick.wallet.cli.journal import Key
 from tallystick.wallet.cli.taken_ids import taken_by, used_up
 from tallystick.wallet.core.attempts import ATTEMPTS_MAX, attempt_of, sent_as
 from tallystick.wallet.core.build import parse_id, same_intent
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, before
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.respelled import former_spellings
-from tallystick.wallet.errors import Held
 from tallystick.wallet.used_ids import NoOutcome
 from tallystick.wallet.used_in_bulk import perhaps_used, settled_among
 

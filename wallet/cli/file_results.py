@@ -28,6 +28,7 @@ from tallystick.wallet.cli.outcomes import outcome_document
 from tallystick.wallet.cli.output import bad_path, harmless, show_json, show_table
 from tallystick.wallet.core.attempts import sent_as
 from tallystick.wallet.core.build import Terms
+from tallystick.wallet.core.held import Held
 from tallystick.wallet.core.limits import Bound
 from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, RuleFinding, Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
@@ -35,7 +36,7 @@ from tallystick.wallet.core.rows import bare
 from tallystick.wallet.core.spreadsheet_output import Cell, guarded, unguarded, workbook_of
 from tallystick.wallet.core.tables import tables_in
 from tallystick.wallet.core.workbook import ZIP
-from tallystick.wallet.errors import BadFile, Held, NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import BadFile, NotTaken, OutcomeUnknown, WalletError
 from tallystick.wallet.network_file import read_bounded
 
 End = FinalOutcome | WalletError

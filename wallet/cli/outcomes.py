@@ -10,7 +10,7 @@ from tallystick.network.proofs.governed import SCORE_MAX
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.reasons import BY_CODE
 from tallystick.network.wire.transactions import Change, Decide, MovesMoney, Ruling
-from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.cli.handover import HANDOVER
 from tallystick.wallet.cli.output import (
     DONE,
@@ -85,6 +85,8 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
 
 def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
     """Who pays how much to whom: a proof that verifies may be of another payment than its reader thinks."""
+    if (kind := later_kind(raw)) is not None:
+        return {"unknown_kind": kind}
     signed = decode(raw)
     document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
     if isinstance(signed, Change):

@@ -125,7 +125,7 @@ async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: Runn
                 colleague.refund(payment, "4.00", name="line-3", request=text),
                 return_exceptions=True,
             )
-        assert sorted(type(each).__name__ for each in both) == ["NotSent", "Settled"]
+        assert sorted(type(each).__name__ for each in both) == ["RefundTooLarge", "Settled"]
         rest = await till.shop.refund(payment.place)
         assert isinstance(rest, Settled)
         assert str(rest.amount) == "3.50"

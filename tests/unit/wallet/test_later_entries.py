@@ -2,15 +2,20 @@
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec import structs
 
-from tallystick.wallet.checking import Checker
+from tallystick.network.wire.reasons import RejectReason
+from tallystick.wallet.checking import Checker, outcome_of
 from tallystick.wallet.cli.history import _show, line_of
+from tallystick.wallet.cli.outcomes import outcome_document, show_outcome
 from tallystick.wallet.cli.records import _labelled
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.endpoints import PATIENCE
 from tallystick.wallet.history import listening
 from tallystick.wallet.history.entries import Entry
@@ -108,6 +113,32 @@ async def test_events_of_a_later_type_are_only_a_sign_of_life(
     path = f"/v1/accounts/{alice.account.hex()}/stream"
     assert [each async for each in stream._connected(alice.network.books[0], path)] == [None]
     assert stream.place == "7-0"
+
+
+async def test_the_list_of_holds_continues_after_a_later_kind(
+    alice: Wallet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    names = SimpleNamespace(payer=SimpleNamespace(account="11" * 20), id="22" * 32)
+    receipt: Any = SimpleNamespace(transaction=b"\x92\x7f\x00")
+    reference: Any = None
+    held = Interim(reference, receipt, "held", RejectReason.A_PERSON_DECIDES)
+    case = SimpleNamespace(payment=names, digest="33" * 32)
+    monkeypatch.setattr(alice.books, "cases", AsyncMock(return_value=[case]))
+    monkeypatch.setattr(alice.reader, "resolve", AsyncMock(return_value=held))
+    assert await alice.waiting() == []
+    assert case.digest in caplog.text
+
+
+async def test_a_receipt_of_a_later_kind_is_shown_without_an_amount(
+    alice: Wallet, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (entry,) = await alice.history(limit=1, receipts=True)
+    assert entry.receipt is not None
+    outcome = outcome_of(structs.replace(entry.receipt, transaction=b"\x92\x7f\x00"))
+    document = outcome_document(outcome, alice.terms)
+    assert (document["unknown_kind"], document.get("amount")) == (127, None)
+    show_outcome(outcome, alice.terms, json=False)
+    assert entry.id.hex() in capsys.readouterr().out
 
 
 def test_a_record_may_have_fewer_or_more_fields_than_names() -> None:

@@ -1,0 +1,17 @@
+"""The error for a payment that is held, for calls that cannot return `Interim`."""
+
+from tallystick.wallet.core.outcomes import Interim
+from tallystick.wallet.errors import OutcomeUnknown
+
+
+class Held(OutcomeUnknown):
+    """The payment is held for manual review, with its funds reserved. Do not pay it again."""
+
+    hint = "Do not pay again. Repeat the call, or use `wallet.end_of`, to get the final outcome."
+
+    outcome: Interim
+    """The verified interim outcome."""
+
+    def __init__(self, outcome: Interim, context: str = "The payment is not final") -> None:
+        super().__init__(f"{context}: {outcome.sentence}", outcome.reference)
+        self.outcome = outcome
