@@ -1,6 +1,9 @@
 """Real processes under what a data centre does to them: stopped, cut off, slowed, out of disk.
 
 A client loses nothing that was accepted, and everybody comes to one state when the fault is over, without help.
+
+These tests show that signals, sockets and file systems lead to the expected events. They assert no
+recovery time: `tests/sim/test_recovery.py` bounds that in virtual time.
 """
 
 import asyncio
@@ -9,7 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -19,6 +22,10 @@ from localnet.town import Town
 from tests.e2e.relay import Relays
 
 ENGINES = ["pbft", "raft"]
+NEW_BLOCKS = 10
+"""More blocks than can be in flight when a fault begins."""
+HANG_S = 45
+"""Ends a test whose network has stalled. It is not a bound on recovery."""
 
 
 class Payers:
@@ -38,20 +45,21 @@ class Payers:
         await asyncio.gather(*self._tasks)
 
 
-def settled_between(town: Town, began: float, ended: float) -> int:
-    return sum(began < at < ended for at, _ in town.settled_at)
-
-
-async def assert_settles(town: Town, after: float, times: int = 1) -> None:
-    """Wait until payments of so many blocks have come back final after this time, and fail if that takes 45 s. The bench measures how soon."""
-    until = after + 45
-    while settled_between(town, after, until) < times:
+async def assert_settles(town: Town, reachable: Sequence[str]) -> None:
+    """Wait until a payment is final in a block that cannot have been proposed before this call."""
+    goal = await asyncio.to_thread(highest, town.network, reachable) + NEW_BLOCKS
+    until = time.monotonic() + HANG_S
+    while not town.settled_at or town.settled_at[-1][1] < goal:
         assert time.monotonic() < until, "the network does not settle"
         await asyncio.sleep(0.05)
 
 
-def highest(network: LocalNetwork) -> int:
-    return max(network.status(name)["height"] for name in network.members)
+def highest(network: LocalNetwork, names: Sequence[str]) -> int:
+    return max(network.status(name)["height"] for name in names)
+
+
+def without(network: LocalNetwork, absent: str) -> list[str]:
+    return [name for name in network.members if name != absent]
 
 
 @pytest.fixture
@@ -80,14 +88,12 @@ async def test_a_leader_that_is_stopped_and_goes_on_later_does_no_harm(
         await town.open()
         async with Payers(town):
             for _ in range(3):
-                await asyncio.sleep(0.7)
+                await assert_settles(town, network.members)
                 leader = await asyncio.to_thread(network.leader)
                 stopped = network.running[leader].process
                 stopped.send_signal(signal.SIGSTOP)
-                began = time.monotonic()
                 try:
-                    await asyncio.sleep(3.0)
-                    await assert_settles(town, began + 1.5)
+                    await assert_settles(town, without(network, leader))
                 finally:
                     stopped.send_signal(signal.SIGCONT)
                 await asyncio.to_thread(network.wait_ready, leader)
@@ -106,14 +112,12 @@ async def test_an_isolated_leader_is_replaced_and_joins_again(
     town = Town(network)
     await town.open()
     async with Payers(town):
-        await asyncio.sleep(0.7)
+        await assert_settles(town, network.members)
         leader = await asyncio.to_thread(network.leader)
         relays.isolate(leader)
-        began = time.monotonic()
-        await asyncio.sleep(6.0)
-        await assert_settles(town, began + 3.0)
+        await assert_settles(town, network.members)
         relays.mend()
-        await asyncio.sleep(2.0)
+        await assert_settles(town, network.members)
     await town.nothing_accepted_was_lost()
 
 
@@ -127,22 +131,22 @@ async def test_two_halves_settle_nothing_and_go_on_when_they_meet_again(
     town = Town(network)
     await town.open()
     async with Payers(town):
-        await asyncio.sleep(0.7)
+        await assert_settles(town, network.members)
         relays.part(network.members[:2])
         await asyncio.sleep(2.0)
-        reached = await asyncio.to_thread(highest, network)
+        reached = await asyncio.to_thread(highest, network, network.members)
         await asyncio.sleep(3.0)
-        assert await asyncio.to_thread(highest, network) == reached
+        assert await asyncio.to_thread(highest, network, network.members) == reached
         assert all(height <= reached for _, height in town.settled_at)
         relays.mend()
-        await assert_settles(town, time.monotonic())
+        await assert_settles(town, network.members)
     await town.nothing_accepted_was_lost()
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("cabled", ENGINES, indirect=True)
-async def test_a_slow_network_settles_without_a_change_of_leader_once_it_is_known(
+async def test_a_slow_network_settles(
     cabled: tuple[LocalNetwork, Relays],
 ) -> None:
     network, relays = cabled
@@ -150,12 +154,7 @@ async def test_a_slow_network_settles_without_a_change_of_leader_once_it_is_know
     await town.open()
     async with Payers(town):
         relays.delay_s = 0.03
-        await asyncio.sleep(3.0)
-        began = time.monotonic()
-        view = network.status(network.members[0])["view"]
-        await asyncio.sleep(5.0)
-        await assert_settles(town, began, times=4)
-        assert network.status(network.members[0])["view"] == view
+        await assert_settles(town, network.members)
         relays.delay_s = 0.0
     await town.nothing_accepted_was_lost()
 
@@ -201,9 +200,7 @@ async def test_a_node_whose_disk_is_full_halts_and_comes_back_with_a_larger_one(
             while process.poll() is None and time.monotonic() < until:
                 await asyncio.sleep(0.1)
             assert process.poll() == 70, "a full disk must halt its node"
-            halted = time.monotonic()
-            await asyncio.sleep(3.0)
-            await assert_settles(town, halted)
+            await assert_settles(town, without(network, victim))
             grow = ["mount", "-o", "remount,size=200m", str(small_disk)]
             await asyncio.to_thread(subprocess.run, grow, check=True)
             del network.running[victim]

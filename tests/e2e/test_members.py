@@ -104,9 +104,7 @@ async def test_a_lost_machine_is_replaced_while_the_others_pay_on(
             await asyncio.to_thread(network.wait_ready, SPARE)
             # Three of four must vote: the spare is one of them now.
             await asyncio.to_thread(network.kill, "bank-d")
-            began = time.monotonic()
-            await asyncio.sleep(5.0)
-            await assert_settles(town, began + 2.5)
+            await assert_settles(town, [name for name in (*OTHERS, SPARE) if name != "bank-d"])
             await asyncio.to_thread(network.start, "bank-d")
             await asyncio.to_thread(network.wait_ready, "bank-d")
         assert {entry["id"] for entry in network.status(SPARE)["members"]} == {0, 2, 3, SPARE_ID}
