@@ -31,5 +31,7 @@ def _source() -> str:
         return UNKNOWN
     if not isinstance(repository, dict):
         return address
+    # pip 23.2 refuses `NAME @ git+file:///PATH`, which has no host.
+    address = address.replace("file:///", "file://localhost/", 1)
     revision = repository.get("requested_revision")
     return f"{repository.get('vcs', 'git')}+{address}{f'@{revision}' if revision else ''}"

@@ -58,6 +58,7 @@ def test_messages_name_the_address_that_this_copy_came_from(
     told = {
         '{"url": "https://git.bank.example/t.git", "vcs_info": {"vcs": "git", "requested_revision": "v1"}}': "git+https://git.bank.example/t.git@v1",
         '{"url": "file:///opt/t.whl", "archive_info": {}}': "file:///opt/t.whl",
+        '{"url": "file:///opt/t", "vcs_info": {"vcs": "git"}}': "git+file://localhost/opt/t",
         None: installing.UNKNOWN,
     }
     for text, source in told.items():

@@ -1,0 +1,148 @@
+"""Builds the wheel and installs it, with one extra, into an empty virtual environment."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+ROOT = Path(__file__).resolve().parents[2]
+UV = Path(sys.executable).with_name("uv")
+_SOURCES = ("tallystick", "consensus", "contracts", "network", "node", "wallet")
+
+_IMPORT_ALL = """
+import importlib, pathlib, sys, tallystick
+root = pathlib.Path(tallystick.__file__).parent
+for package in sys.argv[1:]:
+    files = sorted(root.joinpath(*package.split(".")).rglob("*.py"))
+    assert files, package
+    for file in files:
+        parts = file.relative_to(root).with_suffix("").parts
+        if "migrations" not in parts and parts[-1] != "__main__":
+            importlib.import_module(".".join(("tallystick", *parts)).removesuffix(".__init__"))
+"""
+
+
+def declared() -> dict[str, list[Requirement]]:
+    """Return the requirements of each extra. The key "" holds those of every installation."""
+    lines = (ROOT / "requirements.in").read_text().splitlines()
+    base = [text for line in lines if (text := line.partition("#")[0].strip())]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    groups = {"": base, **project["optional-dependencies"]}
+    return {extra: list(map(Requirement, texts)) for extra, texts in groups.items()}
+
+
+def lower_bound(requirement: Requirement) -> Version | None:
+    bounds = (Version(each.version) for each in requirement.specifier if each.operator == ">=")
+    return max(bounds, default=None)
+
+
+def checked(*command: object, **options: object) -> str:
+    """Run a command that must succeed, and return its standard output."""
+    done = subprocess.run(
+        list(map(str, command)), capture_output=True, text=True, check=False, **options
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def build_wheel(folder: Path) -> Path:
+    """Build from a copy, so that no file of an earlier build in the checkout gets into the wheel."""
+    source, ignored = folder / "source", shutil.ignore_patterns("__pycache__", "*.so")
+    for name in _SOURCES:
+        shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
+    for name in ("pyproject.toml", "requirements.in", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    options = ("--no-deps", "--no-build-isolation", "--no-index", "-w", folder)
+    checked(sys.executable, "-m", "pip", "wheel", *options, source)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+@dataclass(frozen=True)
+class Installation:
+    """A virtual environment, and the working directory of the commands that run in it."""
+
+    venv: Path
+    folder: Path
+    variables: Mapping[str, str]
+
+    @classmethod
+    def create(cls, wheel: Path, extra: str, folder: Path, *, lowest: bool) -> "Installation":
+        """Install the lowest declared versions, or else the locked ones."""
+        # Every environment is created at the same path, so that all can share the bytecode cache.
+        venv = wheel.parent / ("lowest" if lowest else "locked")
+        checked(UV, "venv", "--clear", "--python", sys.executable, venv)
+        if lowest:
+            # `lowest-direct` applies only to requirements that the command line names.
+            groups = declared()
+            options = ["--resolution", "lowest-direct", *groups[""], *groups[extra]]
+        else:
+            options = ["--constraints", ROOT / "requirements-dev.lock"]
+        target = f"{wheel}[{extra}]" if extra else wheel
+        checked(UV, "pip", "install", "--python", venv, *options, target, cwd=folder)
+        variables = {name: text for name, text in os.environ.items() if "PYTHON" not in name}
+        return cls(venv, folder, variables | {"PYTHONPYCACHEPREFIX": f"{venv}-bytecode"})
+
+    def versions(self) -> dict[str, Version]:
+        listed = checked(UV, "pip", "list", "--python", self.venv, "--format", "freeze")
+        pairs = (line.split("==") for line in listed.splitlines())
+        return {canonicalize_name(name): Version(version) for name, version in pairs}
+
+    def python(self, code: str, *arguments: object) -> str:
+        python = self.venv / "bin" / "python"
+        return checked(python, "-c", code, *arguments, cwd=self.folder, env=self.variables)
+
+    def import_all(self, *packages: str) -> None:
+        """Import every module of these packages, also those that commands import on first use."""
+        self.python(_IMPORT_ALL, *packages)
+
+    def run(self, *arguments: object, exit_code: int = 0, **variables: str) -> str:
+        """Run `tallystick`, and return its standard output and standard error."""
+        done = subprocess.run(
+            self._command(arguments),
+            cwd=self.folder,
+            env={**self.variables, **variables},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        output = done.stdout + done.stderr
+        assert done.returncode == exit_code, output
+        assert "Traceback" not in output, output
+        return output
+
+    @contextmanager
+    def serving(self, *arguments: object) -> Iterator[None]:
+        """Run a server from the moment that it prints its first line until the block ends."""
+        log = self.folder / "server.log"
+        with (
+            log.open("w") as errors,
+            subprocess.Popen(
+                self._command(arguments),
+                cwd=self.folder,
+                env=self.variables,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+            ) as server,
+        ):
+            try:
+                assert server.stdout is not None
+                assert server.stdout.readline(), log.read_text()
+                yield
+            finally:
+                server.terminate()
+        assert server.returncode == 0, log.read_text()
+        assert "Traceback" not in log.read_text(), log.read_text()
+
+    def _command(self, arguments: tuple[object, ...]) -> list[str]:
+        return [str(self.venv / "bin" / "tallystick"), *map(str, arguments)]

@@ -1,0 +1,172 @@
+"""Every extra installs alone into an empty environment and runs its command.
+
+Each is tested with its lowest declared versions and with the locked ones. These tests download
+packages, so they run with the services. They are no campaign, so no time limit drops them.
+
+No scenario here talks to Kafka, Redis, PostgreSQL or a PKCS#11 token. The lower bounds of those
+clients are the locked versions, which other tests run against real servers.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from packaging.utils import canonicalize_name
+
+from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.wallet.signers import LocalSigner
+from tests.services.extras import Installation, build_wheel, declared, lower_bound
+from tests.unit.iso20022.samples import document
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_wheel(tmp_path_factory.mktemp("extras"))
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path_factory.mktemp("extras") / "network", members=1) as running:
+        running.fund(running.account("bank-a"), "1000.00")
+        yield running
+
+
+def wallet(installed: Installation, network: RunningNetwork) -> None:
+    payee, settings = network.account("central-bank").hex(), str(network.folder)
+    paid = installed.run("pay", payee, "1.00", "USD", "--as", "bank-a", TALLYSTICK_NETWORK=settings)
+    assert "settled" in paid.lower()
+    installed.import_all("wallet.cli", "wallet.core", "wallet.history")
+
+
+def stopped_node(installed: Installation) -> str:
+    """Create a network of one node, settle a transaction, and return the node's configuration."""
+    installed.run("network", "init", "net", "--members", 1, "--base-port", free_base_port(5))
+    (config,) = (installed.folder / "net" / "nodes").glob("*/node.toml")
+    with installed.serving("node", "run", "--config", config):
+        installed.python(
+            "from tallystick import BlockingWallet, LocalSigner\n"
+            "read = lambda name: open(f'net/{name}').read().strip()\n"
+            "password = read('wallets/central-bank.password')\n"
+            "key = LocalSigner.from_keystore('net/wallets/central-bank.keystore.json', password)\n"
+            "with BlockingWallet.connect('net', key, None, read('tokens/central-bank.jwt')) as bank:\n"
+            "    assert type(bank.issue(bank.account, '1.00', 'USD')).__name__ == 'Settled'\n"
+        )
+    return str(config)
+
+
+def node(installed: Installation, _: RunningNetwork) -> None:
+    installed.run("ledger", "verify", "--config", stopped_node(installed))
+    installed.import_all("node.api", "node.runtime", "node.storage", "node.upkeep")
+
+
+def books(installed: Installation, network: RunningNetwork) -> None:
+    caller = ("--as", "bank-a", "--network", network.folder)
+    with installed.serving("books", "run", "--config", network.folder / "books" / "books.toml"):
+        installed.run("pay", network.account("central-bank").hex(), "12.34", "USD", *caller)
+        installed.run("payees", "add", "Acme", network.account("central-bank").hex(), *caller)
+        assert "Acme" in installed.run("payees", "list", *caller)
+        assert "1000.00" in installed.run("account", "history", *caller).replace(",", "")
+    installed.import_all("node.books", "node.people", "node.iso")
+
+
+def events(installed: Installation, network: RunningNetwork) -> None:
+    config = f'books = "{network.folder}/books/books.toml"\nbrokers = ["127.0.0.1:1"]\n'
+    (installed.folder / "relay.toml").write_text(config + "participant = 99\n")
+    output = installed.run("relay", "run", "--config", "relay.toml", exit_code=1)
+    assert "99" in output
+    installed.import_all("node.relay")
+    installed.python("from cloudevents.core.bindings.kafka import KafkaMessage, from_binary")
+
+
+def fraud(installed: Installation, _: RunningNetwork) -> None:
+    signer = LocalSigner(b"\x01" * 32)
+    (installed.folder / "key.json").write_text(json.dumps(signer.to_keystore("secret", fast=True)))
+    (installed.folder / "password").write_text("secret")
+    (installed.folder / "fraud.toml").write_text(f'[people]\nanna = "{signer.key.hex()}"\n')
+    author = ("--as", "anna", "-k", "key.json", "--password-file", "password")
+    small = ("--days", 10, "--people", 100, "--towns", 2)
+    assert "made by anna" in installed.run("fraud", "train", *author, *small)
+    installed.import_all("node.fraud")
+
+
+def charts(installed: Installation, _: RunningNetwork) -> None:
+    limits = '[[limit]]\nasset = "USD"\ntier = 3\none_payment = "5.00"\n'
+    (installed.folder / "limits.toml").write_text(limits)
+    config = stopped_node(installed)
+    installed.run("rules", "replay", "limits.toml", "--config", config, "--chart", "chart.png")
+    assert (installed.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
+
+
+def iso(installed: Installation, _: RunningNetwork) -> None:
+    namespace = "urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"
+    (installed.folder / "empty.xsd").write_text(
+        f'<schema xmlns="http://www.w3.org/2001/XMLSchema" targetNamespace="{namespace}">'
+        '<element name="Document"><complexType/></element></schema>'
+    )
+    (installed.folder / "order.xml").write_text(document("pacs.008.001.08"))
+    output = installed.run("iso", "check", "order.xml", "--schemas", ".", exit_code=1)
+    assert "breaks its schema" in output
+
+
+def cache(installed: Installation, _: RunningNetwork) -> None:
+    installed.python(
+        "from pathlib import Path\n"
+        "from tallystick.node.api.redis_address import redis_address\n"
+        "redis_address('redis://127.0.0.1:1', Path()).client()\n"
+    )
+
+
+def pkcs11(installed: Installation, _: RunningNetwork) -> None:
+    installed.run("network", "init", "net", "--members", 1)
+    (config,) = (installed.folder / "net" / "nodes").glob("*/node.toml")
+    key = "pkcs11:token=bank;object=storage?module-path=/no/driver.so&pin-source=env:PIN"
+    config.write_text(re.sub(r'(?m)^key = "file:.*', f'key = "{key}"', config.read_text()))
+    output = installed.run("node", "seal", "--config", config, exit_code=1, PIN="1234")
+    assert "cannot use the key 'storage' of the token 'bank'" in output
+
+
+WEB3_PAYMENT = """
+import json, sys, eth_account, tallystick.web3, web3
+folder, token = sys.argv[1:]
+keystore = open(f"{folder}/wallets/bank-a.keystore.json").read()
+password = open(f"{folder}/wallets/bank-a.password").read().strip()
+key = eth_account.Account.from_key(eth_account.Account.decrypt(keystore, password))
+w3 = web3.Web3(tallystick.web3.Provider(folder, key, token))
+dollars = w3.eth.contract(w3.provider.assets["USD"], abi=tallystick.web3.ERC20)
+payee = json.load(open(f"{folder}/wallets/central-bank.keystore.json"))["address"]
+sent = dollars.functions.transfer(w3.to_checksum_address(payee), 1250).transact()
+assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
+"""
+
+
+def web3(installed: Installation, _: RunningNetwork) -> None:
+    # The provider reads from the books service, which the `books` scenario starts by itself.
+    with running_network(installed.folder / "network", members=1) as network:
+        network.start_books()
+        network.fund(network.account("bank-a"), "20.00")
+        installed.python(WEB3_PAYMENT, network.folder, network.token("bank-a"))
+    installed.import_all("wallet.web3")
+
+
+SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wallet} | {
+    each.__name__: each for each in (node, books, events, fraud, charts, iso, cache, pkcs11, web3)
+}
+
+
+@pytest.mark.parametrize("versions", ["lowest", "locked"])
+@pytest.mark.parametrize("extra", declared(), ids=lambda extra: extra or "wallet")
+def test_an_extra_installs_alone_and_runs_its_command(
+    extra: str, versions: str, wheel: Path, network: RunningNetwork, tmp_path: Path
+) -> None:
+    installed = Installation.create(wheel, extra, tmp_path, lowest=versions == "lowest")
+    if versions == "lowest":
+        bounds = {
+            canonicalize_name(each.name): lower_bound(each)
+            for each in declared()[extra]
+            if each.marker is None or each.marker.evaluate()
+        }
+        found = installed.versions()
+        assert {name: found[name] for name in bounds} == bounds, "a lower bound is not installable"
+    SCENARIOS[extra](installed, network)
