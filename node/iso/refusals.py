@@ -80,7 +80,7 @@ class Refusals:
 
     def _markers(self, refusals: Mapping[bytes, Verdict], asked_ms: int) -> list[Signed]:
         wallet = self._wallet
-        asset = min(wallet.terms.exponents, default="XXX")
+        asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
         drafts = (
             marker(
                 wallet.terms,

@@ -40,7 +40,7 @@ from tallystick.node.iso.answering import Answers
 from tallystick.node.iso.api import VOICE, ApiParts, make_iso_app
 from tallystick.node.iso.asking import Asking
 from tallystick.node.iso.config import IsoConfig
-from tallystick.node.iso.identity import Identity, identify
+from tallystick.node.iso.identity import identify
 from tallystick.node.iso.inbox import Inbox
 from tallystick.node.iso.knowing import StoredMessages
 from tallystick.node.iso.monitor import Monitor
@@ -143,29 +143,13 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
     """The hub that a configuration describes, ready to run. `OperationalError` says what is wrong with it."""
     settings = load_books(config.books)
     async with AsyncExitStack() as stack:
-        stack.enter_context(_only_one(config.folder))
-        vault = open_vault(settings, config.books)
-        stack.callback(vault.close)
-        # Never a replica: one that is behind would show messages as new or unsigned that are not.
-        database = open_database(
-            database_url(settings, config.books.parent.resolve()), cache_kb=CACHE_KB
-        )
-        stack.push_async_callback(database.close)
+        vault, database = _open_store(stack, config, settings)
         wallet = await stack.enter_async_context(_wallet(config, settings))
         genesis = wallet.network.genesis
         await write_once_up(database, prepare_store, vault, genesis)
-        books = Books(database, genesis)
+        books, by = Books(database, genesis), _writer(config)
         ledger = _ledger(config, wallet, books)
-        configured = AccountId(bytes.fromhex(config.account)) if config.account else None
-        identity = await identify(wallet, configured, await database.read(ownership.owner))
-        bank, wallet.own_account = identity
-        holder = await stack.enter_async_context(_lease(config, database, wallet, identity))
-        by = Writer(
-            config.bic or None,
-            config.clearing_system or None,
-            config.member_id or None,
-            config.name or None,
-        )
+        bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
         between = None
         if config.hand_over:
             files = HubFiles(config.card, config.card_keys, config.folder / "received")
@@ -176,14 +160,11 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         registry = CollectorRegistry()
         ProcessMetrics(registry)
         watch = Watch(registry, database, now_ms)
-        pain_002 = config.order_status == "pain.002"
-        answers = Answers(
-            database, vault, by, Folder(config.folder / "out"), watch, now_ms, pain_002
-        )
+        out, pain_002 = Folder(config.folder / "out"), config.order_status == "pain.002"
+        answers = Answers(database, vault, by, out, watch, now_ms, pain_002)
         routing = Destinations(books, vault, bank, now_ms, by.agent, config.bank_codes)
         handing = None if between is None else between.passing
-        zone = zone_of(settings.time_zone)
-        give_up_ms = config.give_up_s * 1_000
+        zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
         paying = Paying(ledger, database, routing, handing, bank, by, zone, give_up_ms)
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
@@ -218,6 +199,30 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         yield Hub(working, inbox, arriving, notifier, server, monitor)
 
 
+def _open_store(
+    stack: AsyncExitStack, config: IsoConfig, settings: BooksConfig
+) -> tuple[Vault, Database]:
+    """Lock the folder and open the bank's store. `stack` closes them."""
+    stack.enter_context(_only_one(config.folder))
+    vault = open_vault(settings, config.books)
+    stack.callback(vault.close)
+    # Never a replica: one that is behind would show messages as new or unsigned that are not.
+    url = database_url(settings, config.books.parent.resolve())
+    database = open_database(url, cache_kb=CACHE_KB)
+    stack.push_async_callback(database.close)
+    return vault, database
+
+
+def _writer(config: IsoConfig) -> Writer:
+    """Return the bank's identifiers for the messages that the gateway writes."""
+    return Writer(
+        config.bic or None,
+        config.clearing_system or None,
+        config.member_id or None,
+        config.name or None,
+    )
+
+
 def _ledger(config: IsoConfig, wallet: Wallet, books: Books) -> Ledger:
     """Set up the operations on the ledger. `OperationalError` if a validity is too long."""
     validity_ms = wallet.terms.max_validity_ms
@@ -239,16 +244,19 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books) -> Ledger:
 
 @asynccontextmanager
 async def _lease(
-    config: IsoConfig, database: Database, wallet: Wallet, identity: Identity
-) -> AsyncIterator[bytes]:
-    """Hold the store's lease, and yield this gateway's name as its holder."""
+    config: IsoConfig, database: Database, wallet: Wallet
+) -> AsyncIterator[tuple[int, bytes]]:
+    """Set the wallet's account and hold the store's lease. Yields the bank and the holder."""
+    configured = AccountId(bytes.fromhex(config.account)) if config.account else None
+    identity = await identify(wallet, configured, await database.read(ownership.owner))
+    wallet.own_account = identity.account
     place = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
     holder = sha256(place).digest()
     banks = (each.id for each in wallet.network.genesis.participants if each.id != identity.bank)
     others = {wallet.terms.root_account(bank) for bank in banks}
     await database.keep(ownership.acquire, identity, others, holder, now_ms())
     try:
-        yield holder
+        yield identity.bank, holder
     finally:
         with suppress(OperationalError):  # the lease then expires by itself
             await database.write(ownership.release, holder)
