@@ -131,7 +131,8 @@ async def ready(request: web.Request) -> web.Response:
     """Route `ready`. Who may submit asks for the governor only: others have no use for the answer."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     banks = (None, parts.network.genesis.governor)  # None: the token speaks for any bank
-    if Scope.OPERATE not in principal.scopes and principal.participant not in banks:
+    is_governor = principal.participant in banks and not principal.accounts
+    if Scope.OPERATE not in principal.scopes and not is_governor:
         raise Refused(
             RejectReason.FORBIDDEN, "This needs the scope operate, or the governor's token."
         )

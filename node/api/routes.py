@@ -272,7 +272,7 @@ ROUTES: tuple[Route, ...] = (
         "status",
         "GET",
         "/v1/status",
-        _ANYBODY_KNOWN,
+        _ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # a wallet reads it when it connects
         "How this node is: height, view, peers, lag.",
         schemas.StatusResponse,
     ),

@@ -87,7 +87,9 @@ def test_odd_parameters_get_an_answer_of_ours(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("tallystick.node.books.api.watching.WAIT_S", 0.01)
-    path = PATHS[name].format(account=day.bob.account.hex(), id="ab" * 32, place="14-0")
+    path = PATHS[name].format(
+        account=day.bob.account.hex(), id="ab" * 32, place="14-0", commitment="cd" * 32
+    )
     token = stage.bank(day.bob) if path == "/v1/payees" else stage.supervisor
     for value in ODD:
         reply = ask(connection, f"{path}?{name}={quote(value)}", token)

@@ -140,6 +140,12 @@ def test_a_member_signs_that_it_knows_a_level_for_its_operators_and_the_governor
         assert reply.document["meaning"] == meaning_of(LEVELS[2]).hex()
 
 
+def test_a_customer_of_the_governor_gets_no_readiness_signature(stage: Stage) -> None:
+    governor = stage.parts.network.genesis.governor
+    token = stage.issuer.token("submit read:accounts", governor, accounts=["ab" * 20])
+    assert stage.edge.call("POST", "/v1/operations/ready?level=2", token=token).status == 403
+
+
 def test_a_release_that_does_not_know_a_level_says_what_to_install(stage: Stage) -> None:
     token = stage.issuer.token("operate")
     reply = stage.edge.call("POST", f"/v1/operations/ready?level={NEWEST + 1}", token=token)

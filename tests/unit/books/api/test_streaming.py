@@ -151,7 +151,10 @@ def test_each_event_brings_its_receipt_on_request_and_it_verifies(street: Street
             assert verifier.receipt(receipt).ok
             assert receipt.outcome.id.hex() == event.document["id"]
     with street.listen(street.bob, street.stage.customer(street.bob), "?receipts=true") as listener:
-        assert listener.answer.status == 403
+        street.pay(3)
+        event = listener.tell()
+        assert event is not None
+        assert "receipt" not in event.document  # at level 1 it embeds the payer's totals
 
 
 def test_it_is_the_same_in_both_databases(tmp_path: Path, url: str) -> None:

@@ -1,0 +1,404 @@
+"""Calls every route of every server with every kind of token.
+
+The routes come from each running application's router, so a route that `ACCESS` does not list
+fails the test. A row gives the status for each caller that passes the access check; every other
+caller must be refused. What a permitted caller sees inside a response is tested in `test_roles`
+and `test_books_roles`.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from http.client import HTTPConnection
+from urllib.parse import urlencode
+
+import pytest
+
+from tallystick.network.wire.faults import Refused
+from tallystick.node.api.tokens import Scope
+from tallystick.node.books.pages.sessions import FORM, SESSION
+from tallystick.node.books.pages.visits import SHARED
+from tests.security.servers import GATEWAY_SUBJECT, Server, all_servers
+from tests.security.stage import NOW_MS
+
+
+@dataclass(frozen=True)
+class Caller:
+    """A kind of token. By default it belongs to the payer's bank."""
+
+    scopes: str
+    bank: str | None = "own"
+    account: str | None = None
+    subject: str = "tester"
+    is_expired: bool = False
+
+    def token(self, server: Server) -> str:
+        bank = {"own": server.bank, "other": server.other_bank, None: None}[self.bank]
+        account = {"own": server.account, "other": server.other_account, None: b""}[self.account]
+        claims = {"accounts": [account.hex()]} if account else {}
+        claims |= {"exp": 1} if self.is_expired else {}
+        return server.token(self.scopes, bank, sub=self.subject, **claims)
+
+
+BANK = "submit read:own gateway compliance"
+CALLERS: Mapping[str, Caller | None] = {
+    "anonymous": None,
+    "expired": Caller(BANK, is_expired=True),
+    "no scope": Caller(""),
+    "submit": Caller("submit"),
+    "read:own": Caller("read:own"),
+    "read:all": Caller("read:all", bank=None),
+    "read:accounts": Caller("read:accounts", account="own"),
+    "read:metrics": Caller("read:metrics", bank=None),
+    "operate": Caller("operate", bank=None),
+    "gateway": Caller("gateway"),
+    "compliance": Caller("compliance"),
+    "bank": Caller(BANK),
+    "other bank": Caller(BANK, bank="other", subject=GATEWAY_SUBJECT),
+    "bank's app": Caller("submit read:own"),
+    "gateway's subject": Caller("submit read:own", subject=GATEWAY_SUBJECT),
+    "officer": Caller("read:own compliance"),
+    "supervisor": Caller("read:all compliance", bank=None),
+    "shop": Caller("submit read:accounts", account="own"),
+    "shop with bank scopes": Caller(
+        "submit read:accounts gateway compliance", account="own", subject=GATEWAY_SUBJECT
+    ),
+    "other shop": Caller("submit read:accounts", bank="other", account="other"),
+}
+
+EVERYONE = set(CALLERS)
+AUTHENTICATED = EVERYONE - {"anonymous", "expired"}
+SUPERVISORS = {"read:all", "supervisor"}
+OWN_BANK_PAYS = {"bank", "bank's app", "gateway's subject"}
+OWN_BANK = OWN_BANK_PAYS | {"read:own", "officer"}
+BANKS = OWN_BANK | {"other bank"}
+INSTITUTIONS = BANKS | SUPERVISORS
+SHOP = {"shop", "shop with bank scopes"}
+CUSTOMER = SHOP | {"read:accounts"}
+OWNERS = OWN_BANK | CUSTOMER | SUPERVISORS
+"""Callers that may read the payer's account."""
+STRANGERS = {"other bank", "other shop"}
+READERS = OWNERS | STRANGERS
+SUBMITTERS = OWN_BANK_PAYS | SHOP | STRANGERS | {"submit"}
+NETWORK = SUBMITTERS | INSTITUTIONS | {"operate"}
+"""Callers that may read what the whole network shares."""
+MONITORS = SUPERVISORS | {"read:metrics"}
+JUDGES = {"bank", "officer", "supervisor"}
+
+Row = dict[str, int]
+
+
+def allow(callers: set[str], status: int = 200) -> Row:
+    """Return the cells of callers that pass the access check. A status other than 200 says that
+    the test's request is incomplete (400, 422) or names something that does not exist (404)."""
+    return dict.fromkeys(callers, status)
+
+
+def rows(row: Row, *routes: str) -> dict[str, Row]:
+    return dict.fromkeys(routes, row)
+
+
+HEALTH = rows(allow(EVERYONE), "GET /healthz", "GET /readyz")
+COMMON = HEALTH | {"GET /openapi.json": allow(EVERYONE), "GET /metrics": allow(MONITORS)}
+HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(STRANGERS, 404)
+
+LEDGER_READS = {
+    **rows(
+        allow(OWNERS - {"read:accounts"}),
+        "GET /v1/receipts/{account}/{id}",
+        "GET /v1/transactions/{account}/{id}",
+        "GET /v1/absences/{account}/{id}",
+    ),
+    **rows(allow(OWNERS), "GET /v1/accounts/{account}", "GET /v1/records"),
+    **rows(
+        allow(NETWORK),
+        "GET /v1/accounts/{account}/addresses/{address}",
+        "GET /v1/history/consistency",
+        "GET /v1/history/links",
+        "GET /v1/genesis",
+    ),
+    "GET /v1/status": allow(NETWORK | CUSTOMER),
+    **rows(
+        allow(SUPERVISORS),
+        "GET /v1/blocks",
+        "GET /v1/blocks/{height}",
+        "GET /v1/why-stalled",
+        "GET /v1/evidence",
+    ),
+}
+NODE = {
+    **COMMON,
+    **LEDGER_READS,
+    "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),
+    "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
+    **rows(
+        allow(NETWORK),
+        "GET /v1/banks/{bank}/keys",
+        "GET /v1/checkpoints/latest",
+        "GET /v1/checkpoints/{height}",
+    ),
+    **rows(
+        allow({"operate"}),
+        "POST /v1/operations/hand-over",
+        "POST /v1/operations/ready",
+        "GET /v1/operations/backup",
+    ),
+}
+BOOKS_API = {
+    **COMMON,
+    **rows(allow(NETWORK | CUSTOMER), "GET /v1/status", "GET /v1/genesis"),
+    **rows(
+        allow(READERS),
+        "GET /v1/accounts",
+        "GET /v1/payments",
+        "GET /v1/waiting",
+        "GET /v1/changes",
+        "GET /v1/stream",
+        "GET /v1/webhooks",
+        "POST /v1/ethereum",
+    ),
+    **rows(
+        allow(OWNERS),
+        "GET /v1/accounts/{account}/balances",
+        "GET /v1/accounts/{account}/history",
+        "GET /v1/accounts/{account}/statement",
+        "GET /v1/accounts/{account}/stream",
+        "GET /v1/accounts/{account}/requests/{commitment}",
+        "GET /v1/payments/{account}/{id}",
+        "GET /v1/receipts/{account}/{id}",
+    ),
+    **rows(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),
+    "GET /v1/accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
+    "PUT /v1/accounts/{account}/proofs": allow(OWN_BANK | SUPERVISORS),
+    "PUT /v1/references": allow(OWN_BANK),
+    "GET /v1/payments/{account}/{id}/notes": allow(INSTITUTIONS),
+    "POST /v1/payments/{account}/{id}/notes": allow(INSTITUTIONS),
+    "POST /v1/webhooks": allow(READERS, 400),
+    **rows(
+        allow(READERS, 404),
+        "DELETE /v1/webhooks/{number}",
+        "POST /v1/webhooks/{number}/secret",
+        "POST /v1/webhooks/{number}/test",
+        "GET /v1/webhooks/{number}/undelivered",
+        "POST /v1/webhooks/{number}/undelivered",
+    ),
+    "GET /v1/payees": allow(BANKS),
+    "POST /v1/payees/find": allow(BANKS),
+    "POST /v1/payees": allow(OWN_BANK_PAYS | {"other bank"}, 400),
+    "DELETE /v1/payees/{payee}": allow(OWN_BANK_PAYS | {"other bank"}, 404),
+    "GET /v1/notices": allow(INSTITUTIONS),
+    "GET /v1/notices/{place}": allow(OWN_BANK | SUPERVISORS) | allow({"other bank"}, 404),
+    "PUT /v1/notices/{place}/verdict": allow(JUDGES) | allow({"other bank"}, 404),
+}
+
+NOT_FOUND_FOR_OTHERS = allow(AUTHENTICATED, 404) | allow(OWNERS)
+PAGES = {
+    # A session without a read scope opens these pages, and they are empty.
+    **rows(
+        allow(AUTHENTICATED),
+        "GET /",
+        "GET /compliance",
+        "GET /rules",
+        "GET /rules/file",
+        "GET /payments",
+        "GET /payments/file",
+        "GET /accounts",
+        "GET /accounts/file",
+        "GET /pay",
+        "GET /pay/send",
+        "GET /pay/request",
+        "GET /pay/request/sign",
+        "GET /ask",
+    ),
+    **rows(
+        allow(OWNERS),
+        "GET /accounts/{account}",
+        "GET /accounts/{account}/history",
+        "GET /accounts/{account}/statement",
+        "GET /accounts/{account}/statement/file",
+    ),
+    "GET /search": allow(AUTHENTICATED),
+    "GET /accounts/{account}/statement/proofs": allow(OWN_BANK | SUPERVISORS),
+    "POST /accounts/{account}/statement/proofs": allow(OWN_BANK | SUPERVISORS, 303),
+    "GET /accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
+    **rows(
+        NOT_FOUND_FOR_OTHERS,
+        "GET /waiting/{digest}",
+        "GET /waiting/{digest}/send",
+        "GET /payments/{place}",
+        "GET /payments/{place}/verdict",
+    ),
+    "GET /payments/{place}/receipt": NOT_FOUND_FOR_OTHERS,
+    "POST /payments/{place}/verdict": allow(JUDGES, 303) | allow({"other bank"}, 404),
+    **rows(
+        allow(BANKS),
+        "GET /payees",
+        "GET /payees/find",
+        "GET /payees/file",
+        "GET /payees/remove",
+        "POST /payees/find",
+    ),
+    **rows(allow(OWN_BANK_PAYS | {"other bank"}, 400), "POST /payees", "POST /payees/file"),
+    "POST /payees/remove": allow(OWN_BANK_PAYS | {"other bank"}, 404),
+    **rows(
+        allow(SUBMITTERS, 400),
+        "POST /pay",
+        "POST /pay/send",
+        "POST /pay/request/sign",
+        "POST /ask",
+    ),
+    **rows(
+        allow(SUBMITTERS, 404) | allow(OWN_BANK_PAYS | SHOP, 400),
+        "POST /waiting/{digest}",
+        "POST /waiting/{digest}/send",
+    ),
+    "POST /pay/request": allow(SUBMITTERS),
+    "GET /sign-in": allow(EVERYONE) | allow(AUTHENTICATED, 303),
+    "POST /sign-in": allow(EVERYONE, 400) | allow(AUTHENTICATED, 303),
+    **rows(allow(EVERYONE, 404), "GET /sign-in/with/{name}", "GET /sign-in/back"),
+    "POST /sign-out": allow(EVERYONE, 303),
+    "GET /static/{name}": allow(EVERYONE),
+}
+
+GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
+ACCESS: Mapping[str, Mapping[str, Row]] = {
+    "node": NODE,
+    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS),
+    "books": BOOKS_API | PAGES,
+    "web3": {
+        **rows(allow(READERS), "POST /", "POST /{token}"),
+        **rows(allow(READERS, 101), "GET /", "GET /{token}"),
+        **rows(allow(EVERYONE, 204), "OPTIONS /", "OPTIONS /{token}"),
+        "GET /metrics": allow(MONITORS),
+    },
+    "gateway": {
+        **COMMON,
+        "GET /metrics": allow(MONITORS | OWN_BANK),
+        "POST /v1/iso20022": allow(GATEWAY_USERS, 422),
+        "GET /v1/iso20022/{uetr}": allow(GATEWAY_USERS | OWN_BANK, 404),
+        "POST /v1/iso20022/passed": allow(EVERYONE, 204),
+    },
+    # The fraud service and the relay have no authentication; they listen on loopback by default.
+    "fraud": HEALTH | {"GET /metrics": allow(EVERYONE), "POST /v1/scores": allow(EVERYONE, 503)},
+    "relay": HEALTH | {"GET /metrics": allow(EVERYONE)},
+}
+
+QUERIES = {
+    "GET /v1/absences/{account}/{id}": f"digest={'00' * 32}&valid_until_ms={NOW_MS}",
+    "GET /v1/records": "name=account/$account",
+    "GET /v1/blocks": "from=1",
+    "GET /v1/history/links": "from=1",
+    "GET /v1/history/consistency": "from=1&to=2",
+    "POST /v1/operations/ready": "level=2",
+    "GET /search": "q=Acme",
+    "GET /accounts/{account}/statement/proofs": "period=2026-01-05",
+    "POST /accounts/{account}/statement/proofs": "period=2026-01-05",
+    "GET /accounts/{account}/statement/proven": "period=2026-01-05",
+}
+RPC = '{"jsonrpc": "2.0", "id": 1, "method": "eth_chainId"}'
+BODIES = {
+    "POST /v1/transactions": '{"transactions": ["$signed"]}',
+    "POST /v1/accounts/{account}/ids": '{"ids": ["$id"]}',
+    "PUT /v1/references": '{"references": [{"account": "$account", "id": "$id", "reference": "a"}]}',
+    "POST /v1/payments/{account}/{id}/notes": '{"text": "checked"}',
+    "POST /v1/payees/find": '{"texts": ["Acme"]}',
+    "PUT /v1/notices/{place}/verdict": '{"is_fraud": true}',
+    "POST /v1/ethereum": RPC,
+    "POST /": RPC,
+    "POST /{token}": RPC,
+}
+FORM_FIELDS = {"fraud": "yes", "id": "00" * 16}
+WEBSOCKET = {
+    "Upgrade": "websocket",
+    "Connection": "Upgrade",
+    "Sec-WebSocket-Key": "A" * 22 + "==",
+    "Sec-WebSocket-Version": "13",
+}
+BROWSER = "a-browser"
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Server]]:
+    with all_servers(tmp_path_factory.mktemp("servers")) as running:
+        yield running
+
+
+@pytest.mark.control("PCI 7.3.3", "a route without a row in the access table fails the tests")
+@pytest.mark.parametrize("name", ACCESS)
+def test_the_table_lists_exactly_the_routes_that_are_served(
+    servers: dict[str, Server], name: str
+) -> None:
+    assert servers[name].routes() == set(ACCESS[name])
+
+
+def test_every_server_has_a_table_and_every_scope_has_a_caller(servers: dict[str, Server]) -> None:
+    assert set(servers) == set(ACCESS)
+    assert {caller.scopes for caller in CALLERS.values() if caller} >= set(Scope)
+
+
+@pytest.mark.control("PCI 7.2.1", "each kind of token opens the routes that it needs, and no more")
+@pytest.mark.parametrize(
+    ("name", "route"), [(name, route) for name, table in ACCESS.items() for route in table]
+)
+def test_every_caller_on_every_route(servers: dict[str, Server], name: str, route: str) -> None:
+    server, is_page = servers[name], name == "books" and route in PAGES
+    refused = allow(EVERYONE, 303 if is_page else 401) | allow(AUTHENTICATED, 403)
+    found = {}
+    with closing(server.connect()) as connection:
+        for caller, kind in CALLERS.items():
+            token = "" if kind is None else kind.token(server)
+            request = _page_request if is_page else _api_request
+            found[caller] = _status(connection, *request(server, route, token))
+    expected = refused | ACCESS[name][route]
+    wrong = [f"{each}: {found[each]}" for each in CALLERS if found[each] != expected[each]]
+    assert not wrong, ", ".join(wrong)
+
+
+Request = tuple[str, str, str | None, dict[str, str]]
+"""Method, path, body and headers."""
+
+
+def _api_request(server: Server, route: str, token: str) -> Request:
+    method, path = _target(route)
+    headers = {"Content-Type": "application/json"}
+    if method == "GET" and path in ("/", "/{token}"):
+        headers |= WEBSOCKET
+    if token and "{token}" not in path:
+        headers["Authorization"] = f"Bearer {token}"
+    return method, _filled(path, server, token), _filled(BODIES.get(route, ""), server), headers
+
+
+def _page_request(server: Server, route: str, token: str) -> Request:
+    """Return the request of a browser that has signed in with the token, if it is valid."""
+    method, path = _target(route)
+    pages, cookie = server.app[SHARED], f"{FORM}={BROWSER}"
+    with suppress(Refused):
+        cookie += f"; {SESSION}={pages.sessions.sealed(pages.sign_in.identify(token))}"
+    fields = FORM_FIELDS | {"mark": pages.sessions.form_mark(BROWSER), "token": token}
+    headers = {"Cookie": cookie, "Content-Type": "application/x-www-form-urlencoded"}
+    return method, _filled(path, server), urlencode(fields) if method == "POST" else None, headers
+
+
+def _target(route: str) -> tuple[str, str]:
+    method, path = route.split()
+    return method, f"{path}?{QUERIES[route]}" if route in QUERIES else path
+
+
+def _filled(text: str, server: Server, token: str = "") -> str:
+    """Replace `{name}` and `$name` with the server's values."""
+    values = {**server.values, "account": server.account.hex(), "token": token or "a.b.c"}
+    return re.sub(r"\{(\w+)\}|\$(\w+)", lambda match: values[match[1] or match[2]], text)
+
+
+def _status(
+    connection: HTTPConnection, method: str, path: str, body: str | None, headers: dict[str, str]
+) -> int:
+    connection.request(method, path, body or None, headers)
+    response = connection.getresponse()
+    if response.status == 101 or response.headers.get_content_type() == "text/event-stream":
+        response.close()
+        connection.close()  # the next request reconnects
+    else:
+        response.read()
+    return response.status
