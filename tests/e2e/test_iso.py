@@ -168,6 +168,23 @@ def test_a_settled_payment_is_asked_back_and_an_unknown_one_is_not(hub: LocalHub
     assert "<TxSts>ACSC</TxSts>" in answered(hub, payment(uetr, name="pacs.028.001.03"))
 
 
+def test_a_recall_that_the_payees_bank_declines_ends_with_its_reason(
+    hubs: tuple[LocalHub, LocalHub],
+) -> None:
+    hub, other = hubs
+    uetr, unknown = new_uetrs(2)
+    wait_for(lambda: "ACSC" in ask(hub, payment(uetr)), "the payment is settled")
+    wait_for(lambda: f"<UETR>{uetr}" in in_folder(other, "received"), "bank B has the payment")
+    recall = payment(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-4</Id>")
+    assert "<Conf>PDCR</Conf>" in answered(hub, recall)
+    wait_for(lambda: f"<OrgnlUETR>{uetr}" in in_folder(other, "received"), "bank B has the recall")
+    ask(other, payment(uetr, name="camt.029.001.09"))
+    wait_for(lambda: "<Conf>RJCR</Conf>" in ask(hub, recall), "the recall ends")
+    assert "<Cd>CUST</Cd>" in ask(hub, recall)
+    stray = payment(unknown, name="camt.029.001.09")
+    wait_for(lambda: "No payment with the UETR" in ask(other, stray), "it is refused")
+
+
 def test_an_order_without_a_uetr_is_given_back_and_its_recall_ends(
     network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
 ) -> None:
