@@ -59,6 +59,8 @@ class Scene:
         self._first_day = self._last_day = datetime.now(UTC).date()
         self._runner = stack.enter_context(asyncio.Runner())
         self._shared: dict[object, Any] = {}
+        self.books = self.run(self._open_books())
+        """The books' database, as the relay and the gateway open it."""
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return self._runner.run(asyncio.wait_for(work, PATIENCE_S))
@@ -83,11 +85,6 @@ class Scene:
         reply = server.call("GET", path, token=self.net.token(bank))
         assert reply.status == 200, reply.body
         return reply.body
-
-    @property
-    def books(self) -> Books:
-        """The books' database, as the relay and the gateway open it."""
-        return self.shared(_books)
 
     @property
     def days(self) -> list[date]:
@@ -169,6 +166,11 @@ class Scene:
         assert all(outcomes)
         return max(each.height for each in outcomes)
 
+    async def _open_books(self) -> Books:
+        database = open_books(load_config(self.books_config), self.books_config)
+        self.stack.callback(lambda: self.run(database.close()))
+        return Books(database, self.net.file.genesis)
+
     def _wait_for_books(self, height: int) -> None:
         until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
 
@@ -187,12 +189,3 @@ def until(condition: Callable[[], object]) -> None:
 
 def _wallet(scene: Scene, bank: str, account: AccountId) -> BlockingWallet:
     return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, scene.signer))
-
-
-def _books(scene: Scene) -> Books:
-    async def opened() -> Books:
-        database = open_books(load_config(scene.books_config), scene.books_config)
-        scene.stack.callback(lambda: scene.run(database.close()))
-        return Books(database, scene.net.file.genesis)
-
-    return scene.run(opened())

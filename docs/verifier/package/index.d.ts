@@ -28,6 +28,12 @@ export interface Interim extends Omit<Outcome, "status" | "final"> {
   final: false;
 }
 
+/** Options of a payment that may be held for manual review. This requires protocol level 3. */
+export interface HoldOptions {
+  mayWait: boolean;
+  id?: string | null;
+}
+
 /** Signs with a key that the package never sees. */
 export interface Signer {
   /** secp256k1, 33 or 65 bytes. Optional if `sign` returns 65 bytes and `account` is given. */
@@ -55,11 +61,10 @@ export interface PaymentRequest {
 
 export class Network {
   readonly account: string;
-  /** With `mayWait`, the payment may be held for manual review. This requires protocol level 3. */
-  pay(payee: string, amount: string, asset: string, options: { id?: string | null; mayWait: boolean; validForMs?: number }): Promise<Outcome | Interim>;
+  pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<Outcome | Interim>;
   /** `id` is the idempotency key. A string in place of the options is the id. */
   pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<Outcome>;
-  payRequest(text: string, amount: string | null, options: { id?: string | null; mayWait: boolean }): Promise<Outcome | Interim>;
+  payRequest(text: string, amount: string | null, options: HoldOptions): Promise<Outcome | Interim>;
   payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<Outcome>;
   /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
   outcomeOf(payment: Outcome | Interim | string): Promise<Outcome | Interim | null>;

@@ -29,6 +29,7 @@ from tallystick.node.books.pages.visits import Visit
 from tallystick.node.books.pages.writing import DAY_MS, Day, hours_of
 from tallystick.node.books.seeing import Viewer
 from tallystick.node.books.snapshot import Look
+from tallystick.node.books.unknown_entries import EntryStatus
 from tallystick.node.books.views import (
     Asset,
     KnownPayment,
@@ -70,7 +71,7 @@ class Cause:
     """Rejected payments with the same reason: the page gives its advice once for all of them."""
 
     reason: RejectReason | None
-    status: Status
+    status: EntryStatus
     shown: tuple[tuple[Line, KnownPayment | None], ...]
     """The newest ones, each with what was paid in its place."""
     more: int
@@ -197,7 +198,7 @@ def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tup
     }
     found = [each for page in pages.values() for each in page.lines]
     found.sort(key=lambda each: each.place, reverse=True)
-    causes: dict[tuple[RejectReason | None, Status], list[Line]] = {}
+    causes: dict[tuple[RejectReason | None, EntryStatus], list[Line]] = {}
     for each in found:
         causes.setdefault((each.reason, each.status), []).append(each)
     return tuple(
