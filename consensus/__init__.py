@@ -1,2 +1,7 @@
-"""Decides the order of blocks. `api` has the events and effects of every engine; `pbft` and `raft` are the engines; `accountability`
-keeps a member from signing two statements that exclude each other. An engine sees blocks as opaque bytes: no payments, no clients' keys."""
+"""Consensus engines that decide the order of blocks.
+
+`consensus.api` defines the events and effects that all engines share. `consensus.pbft` and
+`consensus.raft` are the engines. `consensus.accountability` prevents a validator from signing two
+conflicting statements. Engines treat blocks as opaque bytes and know nothing about payments or
+client keys.
+"""

@@ -1,9 +1,13 @@
-"""The events that a consensus engine takes and the effects that it returns, the same for every engine.
+"""The interface shared by all consensus engines: the events they accept and the effects they
+return.
 
-An engine is `handle(event, now_ms) -> effects`. It has no socket, disk or clock, and sees blocks as opaque bytes. Its owner
-(`node.core`) makes and executes blocks, judges proposals, writes records to disk and sends messages.
-A `Say` with `promise` may be sent only when the records of the same call are on disk. At that moment the owner also hands it back
-to the engine, as `Heard` from itself. So a node counts its own vote no earlier than the others can.
+An engine is a function `handle(event, now_ms) -> effects`. It has no access to sockets, disks or
+clocks, and treats blocks as opaque bytes. Its owner, the replica in `node.core`, builds, validates
+and executes blocks, writes records to disk and sends messages.
+
+A `SendMessage` with `after_sync` set may be sent only after the records from the same call are
+durable. At that point the replica also delivers it back to the engine as a `MessageReceived` from
+itself, so a node never counts its own vote before other nodes can.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,29 +22,29 @@ from tallystick.consensus.stalls import Waiting
 from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 
-# -- what an engine hears ----------------------------------------------------------------------------------------------
+# -- Events ----------------------------------------------------------------------------------------
 
 
 class Heard(Struct, frozen=True):
-    """A message from a member. The sender is authenticated; the content may be anything."""
+    """A message from a validator. The sender is authenticated, but the content is untrusted."""
 
     sender: NodeId
     message: bytes
 
 
 class WorkWaiting(Struct, frozen=True):
-    """How many transactions wait to be ordered."""
+    """Reports how many transactions are waiting to be ordered."""
 
     ready: int
-    """Transactions that no proposal on the current chain contains."""
+    """Transactions that are not in any proposal on the current chain."""
     outstanding: int
-    """Transactions that are not final."""
+    """Transactions that are not final yet."""
     arrived: int
-    """Transactions that arrived since the node started."""
+    """Total transactions received since the node started."""
 
 
 class BlockMade(Struct, frozen=True):
-    """The answer to `MakeBlock`: a block executed on top of `parent_link`."""
+    """The response to `MakeBlock`: a new block, executed on top of the block `parent_link`."""
 
     parent_link: Link
     block: "Block"
@@ -48,28 +52,30 @@ class BlockMade(Struct, frozen=True):
 
 
 class Judgement(Enum):
-    """What the owner makes of a proposed block."""
+    """The result of validating a proposed block."""
 
     AGREE = "agree"
-    """The block is valid, and executing it gave the proposed link. It is written to disk together with our vote."""
+    """The block is valid and execution produced the proposed block hash. The block is persisted
+    together with our vote.
+    """
     REFUSE = "refuse"
-    """The block is not valid, or its time is not believable."""
+    """The block is invalid, or its timestamp is outside the accepted range."""
     DISAGREE = "disagree"
-    """The block is valid, but executing it gave another link, or failed."""
+    """The block is valid, but execution failed or produced a different block hash."""
 
 
 class Judged(Struct, frozen=True):
-    """The answer to `Judge`. It may come at once or later."""
+    """The response to `ValidateBlock`, delivered immediately or in a later step."""
 
     view: View
     link: Link
     verdict: Judgement
     own_link: Link | None = None
-    """The link that our own execution gave, if there was one."""
+    """The block hash that our own execution produced, if any."""
 
 
 class CaughtUp(Struct, frozen=True):
-    """The owner has fetched and executed all blocks up to this certificate's. They are final."""
+    """The replica has fetched, executed and finalized all blocks up to the one in `certificate`."""
 
     certificate: Certificate
 
@@ -83,29 +89,36 @@ class PeerDown(Struct, frozen=True):
 
 
 class ReadIndex(Struct, frozen=True):
-    """Asks for a height above which no member has a final block yet. `IndexKnown` answers it; if nothing does, ask again."""
+    """Requests a read index: a height at or above every validator's last final block.
+
+    The engine responds with `IndexKnown`. If no response arrives, the caller should retry.
+    """
 
     round: int
-    """Counted by the asker. The answer to a round also answers every earlier one."""
+    """A counter chosen by the caller. The response to a round also satisfies all earlier rounds."""
 
 
 class HandOver(Struct, frozen=True):
-    """Hand leadership to member `to`, or to the best one if it is None. A member that does not lead ignores this."""
+    """Requests a leadership transfer to validator `to`, or to the best candidate if `to` is None.
+    Ignored unless this node is the leader.
+    """
 
     to: NodeId | None = None
 
 
 class Unfair(Struct, frozen=True):
-    """The leader of `view` keeps leaving out transactions of `bank` that have waited too long."""
+    """The leader of `view` keeps omitting overdue transactions of `bank` from its blocks."""
 
     view: View
     bank: int
     cannot: bool = False
-    """It cannot order them: its release does not know them."""
+    """True if the leader cannot order the transactions because its release does not support
+    them.
+    """
 
 
 class Tick(Struct, frozen=True):
-    """Time has passed; sent at the engine's `deadline_ms`."""
+    """A timer event, delivered at the engine's `deadline_ms`."""
 
 
 Event: TypeAlias = (
@@ -123,24 +136,25 @@ Event: TypeAlias = (
 )
 
 
-# -- what an engine asks for -------------------------------------------------------------------------------------------
+# -- Effects ---------------------------------------------------------------------------------------
 
 
 class Block(Struct, frozen=True):
-    """The bytes of a block, and the fields that an engine needs of them."""
+    """An encoded block, together with the fields that an engine needs."""
 
     height: Height
     link: Link
     parent_link: Link
     data: bytes
     closes: bool = False
-    """True for the last block of an epoch. This engine proposes nothing on top of it; the next epoch's engine does."""
+    """True for the last block of an epoch. Only the next epoch's engine builds on it."""
 
 
 class Say(Struct, frozen=True):
-    """Send a message to member `to`, or to all others if it is None.
+    """Send a message to validator `to`, or to all other validators if `to` is None.
 
-    A promise is sent only when all records up to this call are on disk, and is then also handed back to this engine.
+    If `after_sync` is set, the message is sent only after all records up to this call are durable,
+    and is then also delivered back to this engine.
     """
 
     message: bytes
@@ -149,96 +163,122 @@ class Say(Struct, frozen=True):
 
 
 class KeepRecord(Struct, frozen=True):
-    """Write the engine's own record to disk, in the place of the last one."""
+    """Write the engine's state record to disk, replacing the previous one."""
 
     record: bytes
 
 
 class KeepGuard(Struct, frozen=True):
-    """Write the double-sign guard's record: into the database, then into the file beside the key. Both come before any promise is sent."""
+    """Write the double-sign guard's record to the database, then to the file next to the vote key.
+    Both writes precede any `after_sync` message.
+    """
 
     record: bytes
 
 
 class KeepBlock(Struct, frozen=True):
-    """Write this block and its transactions to disk, together with the records of the same call."""
+    """Write this block and its transactions to disk, atomically with the records from the same
+    call.
+    """
 
     block: Block
 
 
 class HoldBlock(Struct, frozen=True):
-    """Keep this block's bytes in memory for a while, since a certificate for it may come. We have not signed anything about it."""
+    """Cache this block in memory, because a certificate for it may still arrive. We have not voted
+    for it.
+    """
 
     block: Block
 
 
 class MakeBlock(Struct, frozen=True):
-    """Make a block on `parent_link` and execute it. `BlockMade` answers."""
+    """Build and execute a block on top of `parent_link`. The replica responds with `BlockMade`."""
 
     height: Height
     parent_link: Link
     empty: bool
-    """Make it without transactions."""
+    """If True, build the block without transactions."""
 
 
 class Judge(Struct, frozen=True):
-    """Check a proposed block, execute it, and compare the link. `Judged` answers."""
+    """Validate and execute a proposed block, and compare the resulting block hash. The replica
+    responds with `BlockValidated`.
+    """
 
     view: View
     block: Block
     fresh: bool
-    """Compare the block's time with our clock. Not done for a block that an earlier leader proposed already."""
+    """Whether to check the block's timestamp against our clock. False for a block that an earlier
+    leader already proposed.
+    """
     view_age: int
-    """Views since the last final block. The more there are, the older a fresh block's time may be."""
+    """Number of views since the last final block. Each one increases how old a fresh block's
+    timestamp may be.
+    """
 
 
 class Final(Struct, frozen=True):
-    """`block` and its ancestors are final. The certificate is for this block or for a later one on top of it."""
+    """`block` and its ancestors are final. The certificate is for this block or for a
+    descendant.
+    """
 
     block: Block
     certificate: Certificate
 
 
 class Behind(Struct, frozen=True):
-    """A certificate shows that there are final blocks which we lack. Fetch them from peers, then send `CaughtUp`."""
+    """A certificate proves that this node is missing final blocks. The replica should fetch them
+    from peers and then deliver `CaughtUp`.
+    """
 
     certificate: Certificate
 
 
 class IndexKnown(Struct, frozen=True):
-    """Answers `ReadIndex`: when that round was asked for, no member had a final block above height `index`."""
+    """The response to `ReadIndex`: when the round was requested, no validator had a final block
+    above height `index`.
+    """
 
     round: int
     index: Height
 
 
 class EpochAhead(Struct, frozen=True):
-    """Ask `sender` for final blocks: it seems to be in a later epoch, or no member answers us any more. This is a hint, not a proof."""
+    """Request final blocks from `sender`, because it appears to be in a later epoch or because no
+    validator responds to us. This is only a hint.
+    """
 
     sender: NodeId
 
 
 class ViewEntered(Struct, frozen=True):
-    """A new view began. Drop proposals that are not on its chain; their transactions wait to be ordered again."""
+    """A new view has started. The replica should drop proposals that are not on the view's chain
+    and return their transactions to the mempool.
+    """
 
     view: View
 
 
 class Convict(Struct, frozen=True):
-    """Store this evidence: a member signed two statements that exclude each other (`network.proofs.evidence`)."""
+    """Store evidence that a validator signed two conflicting statements (see
+    `network.proofs.evidence`).
+    """
 
     evidence: bytes
 
 
 class Anomaly(Struct, frozen=True):
-    """Tell the operator of something that never happens in a correct network. With `halt`, this node signs nothing any more."""
+    """Alert the operator to a condition that never occurs in a correct network. If `halt` is set,
+    this node stops signing.
+    """
 
     sentence: str
     halt: bool = False
 
 
 class Note(Struct, frozen=True):
-    """One line for logs, and for the transcripts of tests."""
+    """A structured trace event for logs and test transcripts."""
 
     name: str
     facts: Mapping[str, object] = msgspec.field(default_factory=dict)
@@ -263,35 +303,41 @@ Effect: TypeAlias = (
 )
 
 
-# -- what an engine is given -------------------------------------------------------------------------------------------
+# -- Dependencies and configuration ----------------------------------------------------------------
 
 
 class Crypto(Protocol):
-    """Signs with this member's vote key, and checks the signatures of others. The same bytes always give the same answer."""
+    """Signs with this validator's vote key and verifies other validators' signatures. Both
+    operations are deterministic.
+    """
 
     def sign(self, message: bytes) -> bytes:
-        """Return our signature over `message`, 64 bytes."""
+        """Return our 64-byte signature of `message`."""
         ...
 
     def verify(self, key: bytes, message: bytes, signature: bytes) -> bool:
-        """Return True if `signature` over `message` was made with the secret of `key`."""
+        """Return True if `signature` is a valid signature of `message` under the public key
+        `key`.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """How long an engine waits."""
+    """The timeouts of a consensus engine."""
 
     view_timeout_ms: int
-    """For a final block, before it looks for another leader. Doubled after each failed try, up to the next one."""
+    """How long to wait for a final block before replacing the leader. Doubles after each failed
+    attempt, up to `view_timeout_ms_max`.
+    """
     view_timeout_ms_max: int
     idle_block_ms: int
-    """Between two empty blocks while there is nothing to order."""
+    """Interval between empty blocks while there are no transactions to order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What an engine is made for: one epoch of one network's lane."""
+    """The configuration of an engine, which serves one epoch of one lane of a network."""
 
     me: NodeId
     vote_keys: Mapping[NodeId, bytes]
@@ -303,26 +349,28 @@ class Setup:
     block_transactions_max: int
     timing: Timing
     describe: Callable[[bytes], Block | None]
-    """Decodes the bytes of a block and computes its link. Returns None if they are not a block."""
+    """Decodes a block and computes its hash. Returns None if the bytes are not a valid block
+    encoding.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was on disk when the node started."""
+    """The consensus state that was read from disk at startup."""
 
     record: bytes | None
     guard: bytes | None
     final: Certificate | None
-    """The certificate of the last final block; it may be for a later block on top of it."""
+    """The certificate of the last final block. It may certify a descendant of that block."""
     final_height: Height
     final_link: Link
     blocks: Sequence[Block]
-    """The last final block, and later ones that were written to disk before a vote."""
+    """The last final block, and any later blocks that were persisted before a vote."""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
-    """How an engine is doing, for operators."""
+    """The engine's status, as reported to operators."""
 
     view: View
     active: bool
@@ -334,24 +382,24 @@ class EngineStatus:
 
     @property
     def waiting_for(self) -> str:
-        """What would let the engine go on, as a phrase."""
+        """A phrase that describes what the engine needs in order to make progress."""
         return self.waiting.unblocks
 
 
 class Engine(Protocol):
-    """One member's part in ordering the blocks of one epoch."""
+    """A consensus engine: one validator's state machine for ordering the blocks of one epoch."""
 
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
-        """Take one event. Return what the owner must do about it, in this order."""
+        """Process one event and return the effects that the replica must perform, in order."""
         ...
 
     @property
     def deadline_ms(self) -> int:
-        """When the next `Tick` is due."""
+        """The time at which the next `Tick` is due."""
         ...
 
     def status(self) -> EngineStatus: ...
 
 
 Alarm = Anomaly
-"""Its name in earlier releases."""
+"""The name of `Anomaly` in earlier releases."""

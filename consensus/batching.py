@@ -1,9 +1,13 @@
-"""Decides when the leader proposes a block: at once under light load, and less often but with more transactions under heavy load.
+"""Decides when the leader proposes a block: immediately under light load, and in larger, less
+frequent batches under heavy load.
 
-A block costs every node more than a millisecond, even with a single transaction. Above a few hundred transactions a second, blocks of
-one would take the whole machine. So the gap between proposals grows with the arrival rate. (If it followed the size of blocks, it
-would never grow: they would stay at one transaction.) A full block is proposed at once if the pipeline has room. Under light load a
-transaction does not wait for the block before it, which would double the time that a payment takes.
+Even a block with a single transaction costs every node more than a millisecond. Above a few hundred
+transactions per second, such blocks would saturate the machine, so the gap between proposals grows
+with the arrival rate. A gap based on block size would never grow, because blocks would stay at one
+transaction.
+
+A full block is proposed immediately if the pipeline has capacity. Under light load, a transaction
+does not wait for the previous block to become final, which would double payment latency.
 """
 
 from dataclasses import dataclass
@@ -11,22 +15,24 @@ from dataclasses import dataclass
 from tallystick.consensus.api import Timing
 
 LIGHT_PER_S = 50
-"""Up to this arrival rate a proposal waits only for room in the pipeline. Four nodes on two cores need ten to twenty milliseconds for a
-block of one: at a hundred a second, blocks that do not wait for each other would take the whole machine."""
+"""Arrival rate up to which a proposal waits only for pipeline capacity. Four nodes on two cores
+need 10 to 20 ms for a single-transaction block, so at 100 per second, overlapping blocks would
+saturate the machine.
+"""
 
 HEAVY_PER_S = 1_500
-"""From this arrival rate on, a block that is not full waits `GAP_MS_MAX`."""
+"""Arrival rate at and above which a partially filled block waits the full `GAP_MS_MAX`."""
 
 GAP_MS_MAX = 20
-"""The longest gap between two proposals while transactions wait."""
+"""Maximum gap between two proposals while transactions are pending."""
 
 RATE_SPAN_MS = 250
-"""The arrival rate is measured over spans of this length."""
+"""Length of the interval over which the arrival rate is measured."""
 
 
 @dataclass(slots=True)
 class Batching:
-    """How many transactions wait and how fast they arrive, and when the next block is due."""
+    """Tracks pending transactions and their arrival rate to decide when the next block is due."""
 
     block_transactions_max: int
     pipeline: int
@@ -39,7 +45,9 @@ class Batching:
     _span_arrived: int = 0
 
     def heard(self, waiting: int, arrived: int, now_ms: int) -> None:
-        """Note how many transactions wait, and how many have arrived so far."""
+        """Record the number of pending transactions and the total received so far, and update the
+        arrival rate.
+        """
         self.waiting, self.arrived = waiting, arrived
         span_ms = now_ms - self._span_from_ms
         if span_ms >= RATE_SPAN_MS:
@@ -48,14 +56,16 @@ class Batching:
 
     @property
     def gap_ms(self) -> int:
-        """How long after the last proposal a block may be proposed that is not full."""
+        """Minimum time between the last proposal and a block that is not full."""
         over = self._rate_per_s - LIGHT_PER_S
         return max(0, min(GAP_MS_MAX, over * GAP_MS_MAX // (HEAVY_PER_S - LIGHT_PER_S)))
 
     def due_ms(self, in_flight: int, idle_since_ms: int) -> int | None:
-        """Return the time from which on a block may be proposed; None: not before a block in flight is final.
+        """Return the earliest time at which a block may be proposed, or None if an in-flight block
+        must become final first.
 
-        `in_flight`: blocks that are proposed and not final. `idle_since_ms`: when the last block was proposed.
+        `in_flight` is the number of proposed blocks that are not final. `idle_since_ms` is the time
+        of the last proposal.
         """
         if in_flight >= self.pipeline:
             return None

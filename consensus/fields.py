@@ -1,4 +1,4 @@
-"""Types of fields in the messages of both engines, with their bounds."""
+"""Bounded field types shared by the PBFT and Raft messages."""
 
 from typing import Annotated
 
@@ -13,4 +13,4 @@ HeightField = Annotated[Height, Meta(ge=0, le=2**63 - 1)]
 LinkField = Annotated[Link, Meta(min_length=32, max_length=32)]
 RoundField = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Data = Annotated[bytes, Meta(max_length=bounds.CONSENSUS_MESSAGE_BYTES_MAX)]
-"""The bytes of a block."""
+"""An encoded block."""

@@ -1,8 +1,9 @@
-"""Says what an engine is waiting for: which members, how many of them are enough, since when, and what would let it go on.
+"""Types that describe what an engine is waiting for: which validators, how many of them, since
+when, and what would unblock it.
 
-Each engine fills in these facts (`pbft.stalls`, `raft.stalls`). Votes are counted before their signatures are checked, so a vote
-that seems to be here may still prove to be forged.
-Not here: whether the wait is too long, and what the rest of the node waits for (`node.core`).
+`consensus.pbft.stalls` and `consensus.raft.stalls` fill in these values. Votes are counted before
+their signatures are verified, so a vote that is reported as received may still turn out to be
+invalid. `node.core` decides whether a wait is too long and adds causes outside the engine.
 """
 
 from collections.abc import Collection, Iterable
@@ -13,13 +14,15 @@ from tallystick.network.wire.ids import NodeId
 
 
 class Phase(Enum):
-    """What is missing. The first group is about the engine, the second about the node around it."""
+    """The step that is blocking progress. The first group of values concerns the engine, and the
+    second the rest of the node.
+    """
 
     PROPOSAL = "proposal"
     OWN_BLOCK = "own block"
-    """We lead, and our own node is still making the block."""
+    """This node is the leader and is still building the block."""
     JUDGEMENT = "judgement"
-    """Our own node has not judged the leader's block yet."""
+    """This node has not finished validating the leader's block."""
     PREPARES = "prepare votes"
     COMMITS = "commit votes"
     VIEW_CHANGES = "view-change messages"
@@ -31,9 +34,11 @@ class Phase(Enum):
     LEADER = "leader"
     CONNECTIONS = "quorum of connections"
     ROLLBACK_CHECK = "what this key has signed"
-    """The node has just started. It signs nothing before enough peers have said what its key signed earlier."""
+    """The node has just started, and signs nothing until enough peers have replied to its rollback
+    check.
+    """
     PEOPLE = "people"
-    """The engine has halted; an operator must look."""
+    """The engine has halted and requires operator action."""
 
     CATCH_UP = "final blocks from peers"
     BODIES = "bodies of transactions from peers"
@@ -44,39 +49,43 @@ class Phase(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """What an engine or node waits for, and since when."""
+    """What an engine or a node is waiting for, and since when."""
 
     phase: Phase
     awaited: tuple[NodeId, ...]
-    """Members whose messages are missing, by ascending id. Our own id stands for our own disk or machine."""
+    """The ids of the validators whose messages are missing, ascending. Our own id means this node's
+    disk or machine.
+    """
     needed: int
-    """How many of `awaited` would be enough; 0: no message is missing."""
+    """How many of `awaited` must respond, or 0 if no message is missing."""
     since_ms: int
-    """When the wait began. In the future if nothing is late yet."""
+    """When the wait started. This is in the future if nothing is overdue yet."""
     height: int
     """Height of the next block to become final."""
     unblocks: str
-    """What would let it go on, as a phrase."""
+    """A phrase that describes what is needed to make progress."""
 
 
 def missing(everybody: Iterable[NodeId], here: Collection[NodeId]) -> tuple[NodeId, ...]:
-    """Return those of `everybody` who are not in `here`, by ascending id."""
+    """Return the ids in `everybody` that are not in `here`, ascending."""
     return tuple(sorted(node for node in everybody if node not in here))
 
 
 def names(nodes: Iterable[NodeId]) -> str:
-    """Return "member 2" or "members 1, 2"."""
+    """Format node ids as "member 2" or "members 1, 2"."""
     listed = [str(node) for node in nodes]
     return f"{'member' if len(listed) == 1 else 'members'} {', '.join(listed)}"
 
 
 def some_of(needed: int, awaited: Collection[NodeId]) -> str:
-    """Return "one of members 2, 3", or just "members 2, 3" if all are needed."""
+    """Format a required subset as "one of members 2, 3", or as "members 2, 3" if all of them are
+    required.
+    """
     return names(awaited) if needed >= len(awaited) else f"{how_many(needed)} of {names(awaited)}"
 
 
 def how_many(count: int) -> str:
-    """Return a number as a word up to ten, then in digits."""
+    """Format a count as a word up to ten, and as digits above that."""
     return _NUMBERS[count] if count < len(_NUMBERS) else str(count)
 
 

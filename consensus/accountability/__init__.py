@@ -1,2 +1,4 @@
-"""Guards what a member signs (`guard`, `rollback_check`), and collects evidence against members that sign two statements that exclude
-each other (`evidence`). Apart from the engines, since it must work even if an engine has a bug."""
+"""Double-sign protection, rollback detection and evidence of equivocation.
+
+This package is separate from the engines because it must work even if an engine has a bug.
+"""

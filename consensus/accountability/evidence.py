@@ -1,7 +1,8 @@
-"""Makes evidence of two statements by one member that exclude each other.
+"""Builds evidence of equivocation from two conflicting statements signed by one validator.
 
-Both signatures are checked with the member's key first, so a forged message convicts nobody. Signatures are checked only where two
-statements conflict. Which statements exclude each other: `network.proofs.evidence`.
+Both signatures are verified against the validator's key first, so a forged message cannot
+incriminate anyone. Signatures are verified only when two statements conflict.
+`network.proofs.evidence` defines what counts as a conflict.
 """
 
 from collections.abc import Callable
@@ -20,21 +21,23 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 
 POSITIONS_MAX = 256
-"""Positions (signer, kind, view, height) that are remembered because a conflict was checked there."""
+"""Maximum number of positions (signer, kind, view, height) for which the result of a conflict check
+is cached.
+"""
 
 Verify = Callable[[bytes, bytes, bytes], bool]
 
 
 @dataclass(slots=True)
 class Convictions:
-    """The conflicts that one engine has checked in its epoch. Only PBFT's engine uses it."""
+    """Detects equivocation and caches the results for one epoch. Only the PBFT engine uses it."""
 
     chain: int
     lane: int
     epoch: Epoch
     verify: Verify
     _looked_at: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
-    """Position → True if the signer was convicted there."""
+    """Maps each checked position to True if equivocation was proven there."""
 
     def weigh(
         self,
@@ -45,9 +48,11 @@ class Convictions:
         height: Height,
         pair: tuple[Said, Said],
     ) -> bytes | None:
-        """Check two statements of `signer` at one position. Return encoded evidence if they convict it.
+        """Compare two statements by `signer` at the same position and return encoded evidence if
+        they prove equivocation.
 
-        None: they agree, a signature is not genuine, or the signer was convicted there before.
+        Return None if the statements agree, a signature is invalid, or evidence for this position
+        was already produced.
         """
         first, second = sorted_pair(*pair)
         position = signer, kind, view, height

@@ -1,11 +1,16 @@
-"""The double-sign guard: decides whether a vote key may sign a statement, by what it has signed before.
+"""The double-sign guard, which uses a vote key's signing history to decide whether it may sign a
+statement.
 
-Ethereum's validators keep a record like this (EIP-3076); CometBFT's ADR-056 lists the attacks that it prevents. The rules:
-- For each kind of statement and height, a later signature must be for a later view, or for the same block in the same view.
-- Nothing is signed in a view that is below the highest one that this member has joined or changed to.
-- In one view, each PREPARE is for a child of the block that got the last one, or for a child of a committed block.
+Ethereum validators keep a similar record (EIP-3076), and CometBFT's ADR-056 lists the attacks that
+it prevents. The rules are:
 
-Not here: whether it makes sense to sign (the engine decides), and where the record is kept (`node.storage.guard_file`).
+- For each statement kind and height, a later signature must be for a later view, or for the same
+  block in the same view.
+- Nothing is signed in a view below the highest view that this validator has joined or requested.
+- Within a view, each PREPARE must be for a child of the previously prepared block or of a committed
+  block.
+
+The engine decides whether signing is useful. `node.storage.guard_file` stores the record.
 """
 
 from typing import Annotated
@@ -23,35 +28,41 @@ Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 class Slot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The last statement that was signed of one kind at one height."""
+    """The most recent signed statement of one kind at one height."""
 
     kind: Annotated[int, Meta(ge=0, le=4)]
     height: U64
-    """0 for view changes and new views, which belong to no height."""
+    """0 for view changes and new views, which have no height."""
     view: U64
     link: Digest
 
 
 class GuardRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What the guard remembers, as it is stored: once in the database and once in a file beside the key."""
+    """The persistent state of the double-sign guard, stored both in the database and in a file next
+    to the vote key.
+    """
 
     sequence: U64
-    """Grows with every record. If the file beside the key is ahead of the database, the database was set back."""
+    """Increases with every write. If the file next to the key has a higher number than the
+    database, the database was rolled back.
+    """
     epoch: U64
     floor: U64
-    """Nothing is signed in a view below this."""
+    """The lowest view in which signing is allowed."""
     low: U64
-    """Nothing is signed below this height any more, so its slots are deleted."""
+    """The lowest height at which signing is allowed. Slots below it are deleted."""
     slots: tuple[Slot, ...]
     prepared: Slot | None
-    """The last PREPARE signed."""
+    """The most recent signed PREPARE."""
 
 
 GUARD_RECORD = Codec(GuardRecord, bytes_max=64 * 1024)
 
 
 class Guard:
-    """Asked before every signature. The `may_…` methods return True if the key may sign, and remember that it did."""
+    """The double-sign guard, consulted before every signature. Each `may_…` method returns True if
+    the key may sign, and records the statement.
+    """
 
     __slots__ = ("_epoch", "_floor", "_low", "_prepared", "_sequence", "_slots")
 
@@ -64,7 +75,10 @@ class Guard:
             return
         kept = GUARD_RECORD.decode(record)
         invariant(
-            kept.epoch <= epoch, "the guard has signed in a later epoch", kept=kept.epoch, now=epoch
+            kept.epoch <= epoch,
+            "the double-sign guard's record is from a later epoch than the current one",
+            kept=kept.epoch,
+            now=epoch,
         )
         self._sequence = kept.sequence
         if kept.epoch == epoch:
@@ -77,7 +91,7 @@ class Guard:
 
     @property
     def unused(self) -> bool:
-        """True if nothing was signed in this epoch yet."""
+        """True if nothing has been signed in this epoch yet."""
         return not (self._slots or self._floor or self._low or self._prepared)
 
     @property
@@ -85,7 +99,9 @@ class Guard:
         return self._sequence
 
     def last_prepared(self, view: View) -> tuple[Height, Link] | None:
-        """Return height and link of the last block that got our PREPARE in `view`, if there is one."""
+        """Return the height and hash of the last block that we voted PREPARE for in `view`, or
+        None.
+        """
         last = self._prepared
         return (
             (Height(last.height), Link(last.link))
@@ -98,8 +114,11 @@ class Guard:
         return self._prepared is not None and self._prepared.view >= view
 
     def remembers(self, kind: int, view: View, height: Height, link: bytes) -> bool:
-        """Return True if this may have been signed before. That is so for everything below the last statement of its slot, and for
-        everything below the height at which slots are deleted."""
+        """Return True if the guard's record is consistent with this statement having been signed.
+
+        That includes every statement older than the one in its slot, and every statement below the
+        height at which slots are deleted.
+        """
         if 0 < height < self._low:
             return True
         held = self._slots.get((kind, height))
@@ -111,7 +130,10 @@ class Guard:
         return any(kind == COMMIT for kind, _ in self._slots)
 
     def follows(self, earlier: bytes) -> bool:
-        """Return True if this guard remembers everything in `earlier`. If not, the two records are not of one key, or this one is older."""
+        """Return True if this guard covers every statement in the record `earlier`.
+
+        False means that the records belong to different keys, or that this guard is the older one.
+        """
         kept = GUARD_RECORD.decode(earlier)
         if kept.epoch != self._epoch:
             return kept.epoch < self._epoch
@@ -127,7 +149,10 @@ class Guard:
     def may_prepare(
         self, view: View, height: Height, link: Link, parent_link: Link, committed_link: Link
     ) -> bool:
-        """`committed_link`: the last block for which we hold a commit certificate."""
+        """Record a PREPARE vote and return True, or return False if it is unsafe to sign.
+
+        `committed_link` is the hash of the last block for which we have a commit certificate.
+        """
         last = self._prepared
         goes_on = (
             last is not None and last.view == view and (last.height, last.link) != (height, link)
@@ -143,7 +168,11 @@ class Guard:
         return self._vacant(COMMIT, view, height, link)
 
     def may_change_view(self, view: View, statement: bytes) -> bool:
-        """`statement`: digest of the certificate that the view change shows. Two view changes for one view must show the same one."""
+        """Record a view change and return True, or return False if it is unsafe to sign.
+
+        `statement` is the digest of the certificate in the view change. All view changes for one
+        view must carry the same certificate.
+        """
         if not self._vacant(VIEW_CHANGE, view, Height(0), statement):
             return False
         self._floor = max(self._floor, view)
@@ -153,11 +182,16 @@ class Guard:
         return self._vacant(NEW_VIEW, view, Height(0), statement)
 
     def join(self, view: View) -> None:
-        """Remember that this member is in `view`: from now on nothing is signed in an earlier one."""
+        """Record that this validator has joined `view`, which forbids signing in any earlier
+        view.
+        """
         self._floor = max(self._floor, view)
 
     def forget_below(self, height: Height) -> None:
-        """Allow no signature below `height` any more. At `height` itself, the last final block may still be voted for again."""
+        """Forbid signing below `height` and delete the slots there.
+
+        The last final block, at `height` itself, can still be voted for again.
+        """
         if height > self._low:
             self._low = height
             self._slots = {
@@ -165,7 +199,7 @@ class Guard:
             }
 
     def record(self) -> bytes:
-        """Return the record to store next, with the next sequence number."""
+        """Increment the sequence number and return the encoded record to persist."""
         self._sequence += 1
         slots = tuple([self._slots[place] for place in sorted(self._slots)])
         return GUARD_RECORD.encode(
@@ -173,7 +207,9 @@ class Guard:
         )
 
     def _vacant(self, kind: int, view: View, height: Height, link: bytes) -> bool:
-        """Take the slot for this statement. Return False if an earlier one excludes it."""
+        """Record the statement in its slot. Return False if it conflicts with an earlier
+        statement.
+        """
         if view < self._floor or (height and height < self._low):
             return False
         held = self._slots.get((kind, height))
@@ -188,5 +224,7 @@ def _said(slot: Slot) -> tuple[int, View, Height, bytes]:
 
 
 def _child(last: Slot, height: Height, parent_link: Link, committed_link: Link) -> bool:
-    """Return True if the block is above the last one that got a PREPARE, and is a child of that or of a committed block."""
+    """Return True if the block is higher than the last prepared block and is a child of that block
+    or of a committed block.
+    """
     return height > last.height and parent_link in (last.link, committed_link)

@@ -1,11 +1,16 @@
-"""Finds out whether this machine was set back to an old copy, with guard and database alike. Its peers know what its key has signed.
+"""Detects whether this machine was restored from an old backup, by asking peers what its key has
+signed.
 
-Before a member signs anything in a new epoch, or after a start, it asks every peer for the highest statements that it holds of the
-member's key. It waits until a quorum, itself included, has answered. If a peer shows a genuine statement that the guard does not
-know, the key signed it after the copy was made: the member halts. It also does if such an answer comes later. Statements carry
-their signatures, so a lying peer can hide one, but not invent one.
-Not here: which statements a peer keeps (`pbft.statements`, `raft.countersigning`), what an engine puts off until the answers are
-here, and a guard that is ahead of its database (`node.core.restoring`).
+Such a restore rolls back the double-sign guard and the database together, so it cannot be detected
+locally. After a restart and at the start of each epoch, a validator asks every peer for the highest
+statements that the peer has seen from its key. It signs nothing until a quorum, including itself,
+has replied. A validly signed statement that the guard does not know was signed after the backup was
+taken, so the validator halts, even if that reply arrives late. Statements carry their signatures,
+so a malicious peer can withhold one but cannot forge one.
+
+`consensus.pbft.statements` and `consensus.raft.countersigning` decide which statements a peer
+keeps, and each engine decides what to defer until the check completes. `node.core.restoring`
+handles a guard that is ahead of its database.
 """
 
 from collections.abc import Iterable
@@ -27,11 +32,13 @@ from tallystick.network.wire.signing import Phase as VotePhase
 _CERTIFICATE = Tag(b"tallystick/certificate")
 
 
-# -- what is said, the same for both engines ---------------------------------------------------------------------------
+# -- Messages, shared by both engines --------------------------------------------------------------
 
 
 class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Something that a key has signed, with the signature. Kinds and contents: `network.proofs.evidence`."""
+    """A signed consensus statement. `network.proofs.evidence` defines the kinds and their
+    contents.
+    """
 
     kind: Annotated[int, Meta(ge=0, le=4)]
     view: ViewField
@@ -41,53 +48,63 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 class AskSigned(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
-    """Asks what the sender's key has signed in this epoch. Sent after a start, and at the beginning of an epoch."""
+    """Asks a peer which statements the sender's key has signed in this epoch. Sent after a restart
+    and at the start of an epoch.
+    """
 
     epoch: EpochField
     round: RoundField
-    """Differs for each start, so that an answer to an earlier one does not count."""
+    """Unique for each restart, so that replies to an earlier request are ignored."""
 
 
 class ShowSigned(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
-    """Answers `AskSigned` with the highest statement of each kind that the sender holds. Not signed, since each statement is."""
+    """The reply to `SignedStatementsRequest`: the highest statement of each kind that the sender
+    has seen.
+
+    The reply itself is unsigned, because each statement carries its own signature.
+    """
 
     epoch: EpochField
     round: RoundField
     statements: Annotated[tuple[Statement, ...], Meta(max_length=len(Kind))]
 
 
-# -- the member that asks ----------------------------------------------------------------------------------------------
+# -- Requesting side -------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Asking:
-    """The question that a member asks after one start, and who has answered."""
+    """The state of one rollback check, including which peers have replied."""
 
     needed: int
-    """How many peers must answer."""
+    """Number of replies required."""
     guard: Guard
-    """Answers are compared with it: with the guard as the start found it, and once enough have answered, with the current one."""
+    """The guard that replies are compared with: its state at startup until enough peers have
+    replied, and the live guard afterwards.
+    """
     round: int
     answered: set[NodeId] = field(default_factory=set)
 
     def waiting(self, setup: Setup) -> tuple[Phase, tuple[NodeId, ...], int, str]:
-        """Return the first fields of `Waiting`, for operators: whose answers are missing, and how many are enough."""
+        """Return the leading fields of a `Waiting` status: which peers have not replied, and how
+        many more replies are required.
+        """
         awaited = missing(setup.vote_keys, {setup.me, *self.answered})
         needed = self.needed - len(self.answered)
-        what = f"asking peers what this key has signed: {some_of(needed, awaited)}"
+        what = f"rollback check replies (what this key has signed) from {some_of(needed, awaited)}"
         return Phase.ROLLBACK_CHECK, awaited, needed, what
 
 
 class Asker(Protocol):
-    """The part of an engine's state that this module uses."""
+    """The part of an engine's state that the rollback check uses."""
 
     setup: Setup
     crypto: Crypto
     guard: Guard
     asking: Asking | None
-    """The question, while too few peers have answered. Until then the engine must not sign anything."""
+    """The check in progress, or None. The engine must not sign anything while this is set."""
     asked: Asking | None
-    """The question, once enough have answered. Later answers are still checked."""
+    """The completed check, kept so that late replies are still verified."""
     connected: set[NodeId]
     alarm: str | None
     halted: bool
@@ -99,33 +116,41 @@ class Asker(Protocol):
 
 
 def begin(state: Asker, quorum: int, record: bytes | None, now_ms: int) -> None:
-    """Begin to ask. `record`: the guard's record as the start found it. A member that is a quorum by itself asks nobody."""
+    """Start the rollback check, unless this validator is a quorum by itself. `record` is the
+    guard's record as read at startup.
+    """
     if quorum > 1:
         state.asking = Asking(quorum - 1, Guard(state.setup.epoch, record), now_ms)
 
 
 def ask(state: Asker, peer: NodeId) -> None:
-    """Ask one peer, unless it has answered. Called as soon as it is connected."""
+    """Send the rollback check request to `peer`, unless it has already replied. Called as soon as
+    the peer connects.
+    """
     asking = state.asking
     if asking is not None and peer not in asking.answered:
         state.say(AskSigned(state.setup.epoch, asking.round), peer)
 
 
 def ask_again(state: Asker) -> None:
-    """Ask every connected peer that has not answered, since messages can get lost."""
+    """Resend the rollback check request to every connected peer that has not replied, in case it
+    was lost.
+    """
     for peer in sorted(state.connected):
         ask(state, peer)
 
 
 def on_show(state: Asker, sender: NodeId, shown: ShowSigned) -> bool:
-    """Check one peer's answer. Return True if it was the last one needed, and the engine may sign from now on."""
+    """Verify a peer's reply to the rollback check. Return True if it completes the check, so that
+    the engine may now sign.
+    """
     asking = state.asking or state.asked
     if asking is None or state.halted or shown.round != asking.round:
         return False
     if sender in asking.answered or sender == state.setup.me:
         return False
     if asking is state.asked:
-        asking.answered.add(sender)  # only one late answer of each peer is checked
+        asking.answered.add(sender)  # verify only one late reply per peer
     if not all(is_genuine(state, state.setup.me, each) for each in shown.statements):
         state.note("forged-statement", sender=sender)
         return False
@@ -143,7 +168,7 @@ def on_show(state: Asker, sender: NodeId, shown: ShowSigned) -> bool:
 
 
 def _halt(state: Asker, sender: NodeId, above: Statement) -> None:
-    """Sign nothing any more, and tell the operator what to do."""
+    """Halt the engine and raise an alert that tells the operator how to recover."""
     kind = Kind(above.kind).name.replace("_", "-")
     at = f" at height {above.height}" if above.height else ""
     state.alarm = (
@@ -156,10 +181,11 @@ def _halt(state: Asker, sender: NodeId, above: Statement) -> None:
 
 
 def knows(guard: Guard, epoch: int, each: Statement) -> bool:
-    """Return True if the guard remembers this statement of its key.
+    """Return True if the double-sign guard accounts for this statement signed by its key.
 
-    Once a PREPARE of a view is on disk, the leader sends proposals of that view without waiting for the disk (`pbft.ordering`). So the
-    guard may lack such a proposal although nobody set it back.
+    Once a PREPARE of a view is on disk, the leader sends that view's proposals without waiting for
+    a sync (`consensus.pbft.ordering`). The guard may therefore lack such a proposal even though it
+    was not rolled back.
     """
     if each.kind == Kind.PROPOSAL and guard.prepared_since(each.view):
         return True
@@ -172,26 +198,32 @@ def knows(guard: Guard, epoch: int, each: Statement) -> bool:
 
 
 def shown_digest(phase: int, epoch: int, view: int, height: int, link: bytes) -> bytes:
-    """Return 32 bytes that identify what a certificate says, whoever signed it. The guard remembers a view change by them."""
+    """Return a 32-byte digest of a certificate's contents, excluding its signatures. The guard
+    identifies a view change by this digest.
+    """
     bare = (phase, epoch, view, height, link)
     return _CERTIFICATE.hash(
         b"".join(part if isinstance(part, bytes) else part.to_bytes(8, "big") for part in bare)
     )
 
 
-# -- the peer that answers ---------------------------------------------------------------------------------------------
+# -- Replying side ---------------------------------------------------------------------------------
 
 
 def answer(
     state: Asker, sender: NodeId, asked: AskSigned, statements: tuple[Statement, ...]
 ) -> None:
-    """Send what we hold of the asker's key, also while we wait for answers ourselves. If we do, ask the peer, too: it is up now."""
+    """Reply to a peer's rollback check with the statements that we have seen from its key.
+
+    We reply even while our own check is in progress. In that case we also send our request, because
+    the peer is evidently up.
+    """
     state.say(ShowSigned(state.setup.epoch, asked.round, statements), sender)
     ask(state, sender)
 
 
 def is_genuine(state: Asker, signer: NodeId, each: Statement) -> bool:
-    """Return True if `signer` signed this statement."""
+    """Return True if the statement has a valid signature by `signer`."""
     setup = state.setup
     place = setup.chain, setup.lane, setup.epoch, each.view
     message = statement_bytes(Kind(each.kind), place, each.height, each.said)
@@ -199,7 +231,9 @@ def is_genuine(state: Asker, signer: NodeId, each: Statement) -> bool:
 
 
 def voted_in(certificates: Iterable[Certificate | None], signer: NodeId) -> list[Statement]:
-    """Return the signer's votes in these certificates. After a restart, this is all that a member still knows of another's votes."""
+    """Return the votes of `signer` in these certificates. After a restart, certificates are the
+    only record of another validator's votes.
+    """
     return [
         Statement(
             kind_of(shown.phase),
@@ -215,5 +249,5 @@ def voted_in(certificates: Iterable[Certificate | None], signer: NodeId) -> list
 
 
 def kind_of(phase: int) -> Kind:
-    """Return the kind of statement that a vote of this phase is."""
+    """Return the statement kind that corresponds to a vote phase."""
     return Kind.PREPARE if phase == VotePhase.PREPARE else Kind.COMMIT

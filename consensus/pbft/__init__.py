@@ -1,7 +1,10 @@
-"""PBFT over linked blocks: an engine that works while fewer than a third of the members are faulty, in whatever way.
+"""A PBFT engine over hash-linked blocks. It tolerates arbitrary faults in fewer than a third of the
+validators.
 
-`Pbft` is the engine. To read the package, take `messages`, `state`, `ordering`, `view_change`, `synchronizer` and `core`, in this
-order. `DIVERGENCE.md` lists every difference from the paper.
+`Pbft` is the entry point. A good reading order is `consensus.pbft.messages`,
+`consensus.pbft.state`, `consensus.pbft.ordering`, `consensus.pbft.view_change`,
+`consensus.pbft.synchronizer` and `consensus.pbft.core`. `DIVERGENCE.md` lists every difference from
+the paper.
 """
 
 from tallystick.consensus.pbft.core import Pbft

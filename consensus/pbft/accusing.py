@@ -1,10 +1,16 @@
-"""Finds members that sign two statements which exclude each other, and reports them with the evidence.
+"""Detects validators that sign two conflicting statements, and reports the evidence.
 
-A member compares what it receives with what it has: a vote with the same member's earlier one, a proposal with the leader's earlier
-one, a view change with the one that another member got, the votes in a certificate with those that were sent here, and a new view with
-the one that it entered. These messages go to everybody anyway, so members need no others to find a liar. arXiv 2010.06785 says which
-liars can be found at all.
-Not here: the check of both signatures (`accountability.evidence`).
+A validator compares each incoming message with what it already has:
+
+- a vote with the same validator's earlier vote;
+- a proposal with the leader's earlier proposal;
+- a view change with the one that another validator received;
+- the votes in a certificate with the votes received directly;
+- a NEW-VIEW message with the one that started the current view.
+
+These messages are broadcast anyway, so detection needs no extra messages. arXiv 2010.06785 analyzes
+which faulty validators can be identified at all. `consensus.accountability.evidence` verifies the
+two signatures.
 """
 
 from tallystick.consensus.api import Convict
@@ -39,9 +45,11 @@ def _accuse(
     height: Height,
     pair: tuple[Said, Said],
 ) -> bool:
-    """Check two statements of `signer` at one position, and report the evidence if they convict it.
+    """Compare two statements by `signer` at the same position, and report the evidence if they
+    prove equivocation.
 
-    Return True if it is convicted, now or before. We never accuse ourselves: our guard prevents such statements.
+    Return True if equivocation is proven, now or earlier. A node never reports itself, because its
+    double-sign guard prevents such statements.
     """
     key = state.setup.vote_keys.get(signer)
     if key is None or signer == state.setup.me:
@@ -54,7 +62,10 @@ def _accuse(
 
 
 def two_votes(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> None:
-    """Accuse a member of two votes for different blocks. It sent both itself, so a forged one is its own fault, and is noted."""
+    """Report a validator that voted for two different blocks.
+
+    It sent both votes itself, so an invalid signature is its own error and is traced as such.
+    """
     kind = Kind.PREPARE if later.phase == Phase.PREPARE else Kind.COMMIT
     pair = (
         about_block(earlier.link, earlier.parent_link, earlier.signature),
@@ -65,7 +76,7 @@ def two_votes(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> N
 
 
 def two_proposals(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
-    """Accuse a leader of two proposals for one height."""
+    """Report a leader that proposed two different blocks at the same height."""
     known = state.blocks.get(state.proposals[height])
     signature = state.proposal_signatures.get(height)
     if known is None or signature is None:
@@ -79,7 +90,7 @@ def two_proposals(state: PbftState, sender: NodeId, later: Proposal, height: Hei
 
 
 def view_changes(state: PbftState, change: ViewChange) -> None:
-    """Accuse the signer of a view change if it sent us another one for the same view."""
+    """Report the signer of a view change if it sent us a different one for the same view."""
     known = state.changes.get(change.signer)
     if known is None or known.view != change.view:
         return
@@ -89,7 +100,7 @@ def view_changes(state: PbftState, change: ViewChange) -> None:
 
 
 def _shown(change: ViewChange) -> Said:
-    """Return what a view change says, as evidence has it."""
+    """Convert a view change to the statement format used in evidence."""
     held = change.certificate
     if held is None:
         return about_view(0, 0, 0, _NO_BLOCK, change.signature)
@@ -97,7 +108,9 @@ def _shown(change: ViewChange) -> Said:
 
 
 def two_new_views(state: PbftState, sender: NodeId, later: NewView) -> None:
-    """Accuse the leader of our view if it began the view a second time with other view changes."""
+    """Report the current leader if it sent a second NEW-VIEW message for this view with different
+    view changes.
+    """
     known = state.new_view
     leader = state.leader_of(later.view)
     if known is None or known.view != later.view or sender != leader:
@@ -110,7 +123,7 @@ def two_new_views(state: PbftState, sender: NodeId, later: NewView) -> None:
 
 
 def signers_of(state: PbftState, certificate: Certificate) -> None:
-    """Accuse the signers of a genuine certificate who sent us a vote for another block."""
+    """Report every signer of a verified certificate that sent us a vote for a different block."""
     phase = Phase(certificate.phase)
     ballots = state.ballots.get((certificate.view, certificate.height, phase))
     if ballots is None:

@@ -1,7 +1,10 @@
-"""The engine itself: hands each event to the rule that handles it. The rules are in `ordering`, `view_change` and `synchronizer`.
+"""The PBFT engine's entry point, which dispatches each event to its handler.
 
-After each event the engine counts votes, asks for the next proposal to be judged, proposes a block if one is due, and leaves the view
-if it has taken too long. It skips this after a vote that completes no quorum, and only proposes when transactions arrive.
+The protocol rules are in `consensus.pbft.ordering`, `consensus.pbft.view_change` and
+`consensus.pbft.synchronizer`. After each event the engine counts votes, requests validation of the
+next proposal, proposes a block if one is due, and starts a view change if the view has timed out.
+It skips these steps after a vote that completes no quorum. When transactions arrive, it only
+proposes.
 """
 
 from typing import assert_never
@@ -54,14 +57,14 @@ from tallystick.network.wire.ids import NodeId, View
 
 
 class Pbft:
-    """One member's engine for one epoch of one lane. Once the last block of the epoch is final, it only helps others to catch up."""
+    """One validator's PBFT engine for one epoch of one lane. After the epoch's last block is final,
+    it only helps other nodes catch up.
+    """
 
     def __init__(self, setup: Setup, crypto: Crypto, restored: Restored, now_ms: int) -> None:
         timing, final = setup.timing, restored.final
         if final is not None and final.epoch != setup.epoch:
-            final = (
-                None  # it closed the epoch before: no view of this epoch has decided anything yet
-            )
+            final = None  # from the previous epoch: nothing is final in this one yet
         record = None if restored.record is None else RECORD.decode(restored.record)
         state = PbftState(
             setup,
@@ -81,7 +84,8 @@ class Pbft:
             if record.high is not None:
                 state.raise_high(record.high)
         fresh = record is None and state.guard.unused
-        # View 0 is open from the start. Any other view is entered again once a peer sends its NEW-VIEW message.
+        # View 0 is active from the start. Any other view is re-entered when a peer sends its
+        # NEW-VIEW message.
         state.active = state.view == 0 and state.guard.floor == 0
         state.last = state.guard.last_prepared(state.view)
         state.may_lead = fresh
@@ -89,25 +93,25 @@ class Pbft:
         state.synchronizer.entered(now_ms)
         change = state.change
         if not state.active and change is not None and change.view == state.view:
-            # We had left a view. Our own view change still counts.
+            # We were in the middle of a view change. Our own VIEW-CHANGE message still counts.
             state.changes[setup.me] = change
             state.synchronizer.left(now_ms)
         self._state = state
         self._began_in = state.view
         self._leave_first = not fresh and state.leader == setup.me
         self.deadline_ms = self._next_tick_ms()
-        """When the next `Tick` is due."""
+        """The time at which the next `Tick` is due."""
 
-    # -- events --------------------------------------------------------------------------------------------------------
+    # -- Events ------------------------------------------------------------------------------------
 
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
-        """Take one event. Return what the owner must do about it, in this order."""
+        """Process one event and return the effects that the replica must perform, in order."""
         state = self._state
         state.out = []
         if not self._hear(event, now_ms):
             return state.out
         if not state.halted:
-            if not isinstance(event, WorkWaiting):  # it brings no vote and no proposal
+            if not isinstance(event, WorkWaiting):  # carries no vote or proposal
                 ordering.count(state, now_ms)
                 ordering.advance(state)
             if ordering.propose(state, now_ms):
@@ -118,7 +122,9 @@ class Pbft:
         return state.out
 
     def _hear(self, event: Event, now_ms: int) -> bool:
-        """Hand the event to its rule. Return False if nothing else needs to be looked at, as after most votes."""
+        """Dispatch an event to its handler. Return False if no follow-up work is needed, which is
+        the case after most votes.
+        """
         state = self._state
         match event:
             case Heard(sender, message):
@@ -161,7 +167,9 @@ class Pbft:
         return True
 
     def _hear_message(self, sender: NodeId, message: bytes, now_ms: int) -> bool:
-        """Decode a member's message and hand it to its rule. Return False as `_hear` does."""
+        """Decode a validator's message and dispatch it to its handler. Return False if no follow-up
+        work is needed.
+        """
         state = self._state
         if sender not in state.setup.vote_keys:
             state.note("stranger", sender=sender)
@@ -216,21 +224,25 @@ class Pbft:
         return True
 
     def _take_block(self, data: bytes) -> None:
-        """Take the bytes of the tip's block, if they are that. No other block is ever asked for."""
+        """Store a received block if it is the view's tip, which is the only block that the engine
+        ever requests.
+        """
         state, block = self._state, self._state.setup.describe(data)
         if block is not None and state.tip is not None and block.link == state.tip.link:
             state.blocks.setdefault(block.link, block)
 
-    # -- time ----------------------------------------------------------------------------------------------------------
+    # -- Timers ------------------------------------------------------------------------------------
 
     def _time(self, now_ms: int) -> None:
-        """Leave the view if its time is over, and say again what may have got lost."""
+        """Start a view change if the view has timed out, and retransmit messages that may have been
+        lost.
+        """
         state = self._state
         if state.asking is not None:
-            pass  # leaving a view takes a signature, and we must not sign yet
+            pass  # a view change needs a signature, and we may not sign yet
         elif self._leave_first:
-            # A leader that restarted may not remember what it proposed in this view. So it leaves the view, unless
-            # the others have done so already.
+            # A restarted leader may not remember what it proposed in this view, so it leaves the
+            # view unless the others already have.
             self._leave_first = False
             gone_on = state.high is not None and state.high.view > state.view
             if state.view == self._began_in and not gone_on:
@@ -246,7 +258,9 @@ class Pbft:
             state.resend_at_ms = now_ms + state.synchronizer.resend_ms
 
     def _stuck(self, now_ms: int) -> bool:
-        """Return True between views, and once half of the view's time has passed without a final block."""
+        """Return True during a view change, or if half the view timeout has passed without a final
+        block.
+        """
         deadline_ms = self._state.synchronizer.deadline_ms
         return (
             deadline_ms is None or deadline_ms - now_ms < self._state.synchronizer.timeout_ms // 2

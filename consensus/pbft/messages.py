@@ -1,7 +1,7 @@
-"""The messages between PBFT's members.
+"""The messages that PBFT validators exchange.
 
-A message is signed if others must be able to pass it on or to prove what its sender said. What is signed is not its encoding, but the
-fixed layout in `network.wire.signing`.
+A message is signed if other validators must be able to relay it or prove what its sender said.
+Signatures cover the fixed layouts in `network.wire.signing`, not the wire encoding.
 """
 
 from typing import Annotated, TypeAlias
@@ -29,7 +29,7 @@ _CHANGES = Tag(b"tallystick/view-changes")
 
 
 class Proposal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
-    """The leader of a view proposes a block: PRE-PREPARE."""
+    """The PRE-PREPARE message, in which the leader of a view proposes a block."""
 
     epoch: EpochField
     view: ViewField
@@ -38,7 +38,7 @@ class Proposal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class Vote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """A vote for a block: PREPARE or COMMIT."""
+    """A PREPARE or COMMIT vote for a block."""
 
     phase: Phase
     epoch: EpochField
@@ -50,7 +50,9 @@ class Vote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag
 
 
 class ViewChange(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
-    """The signer has left every view below `view`. It shows its largest certificate, prepared or commit."""
+    """The VIEW-CHANGE message: the signer has left all views below `view`. It carries the signer's
+    highest prepared or commit certificate.
+    """
 
     epoch: EpochField
     view: ViewField
@@ -60,7 +62,10 @@ class ViewChange(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class NewView(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
-    """The leader of `view` begins it, and shows a quorum of view changes. The view's tip follows from them (`view_change.tip_of`)."""
+    """The NEW-VIEW message, with which the leader starts `view`.
+
+    It carries a quorum of view changes, from which `tip_of` derives the view's tip.
+    """
 
     epoch: EpochField
     view: ViewField
@@ -69,13 +74,15 @@ class NewView(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 
 
 class Decided(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
-    """Shows a commit certificate to members who lack it."""
+    """Delivers a commit certificate to validators that do not have it."""
 
     certificate: Certificate
 
 
 class Standing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
-    """Says which view and height the sender is at. Members who are ahead answer with what it lacks. Not signed."""
+    """An unsigned report of the sender's view and height. Validators that are ahead respond with
+    what the sender is missing.
+    """
 
     epoch: EpochField
     view: ViewField
@@ -84,19 +91,21 @@ class Standing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class AskBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
-    """Asks for the bytes of a block that has a certificate."""
+    """Requests the contents of a certified block by its hash."""
 
     link: LinkField
 
 
 class GiveBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
-    """Answers `AskBlock`."""
+    """The response to `BlockRequest`."""
 
     block: Data
 
 
 class Disagree(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
-    """The signer executed the proposed block and got another link, `own`. Zeros: the execution failed."""
+    """Reports that executing the proposed block gave the signer a different block hash, `own`. All
+    zeros means that execution failed.
+    """
 
     epoch: EpochField
     view: ViewField
@@ -107,14 +116,20 @@ class Disagree(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
-    """Asks which blocks the receiver knows of, so that a reader at the sender misses no final one."""
+    """Requests the receiver's highest certificate, so that a read at the sender reflects every
+    final block.
+    """
 
     epoch: EpochField
     round: RoundField
 
 
 class ShowIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
-    """Answers `AskIndex` with the sender's certificate for the highest block, prepared or commit. Not signed, since its votes are."""
+    """The reply to `ReadIndexRequest`: the sender's prepared or commit certificate with the
+    greatest height.
+
+    The reply is unsigned, because the votes in the certificate are signed.
+    """
 
     epoch: EpochField
     round: RoundField
@@ -141,9 +156,11 @@ MESSAGE: Codec[Message] = Codec(Message, bytes_max=bounds.CONSENSUS_MESSAGE_BYTE
 
 
 def epoch_of(message: Message) -> Epoch | None:
-    """Return the epoch that a message belongs to. None for `AskBlock` and `GiveBlock`, which name none."""
+    """Return the epoch of a message, or None for `BlockRequest` and `BlockResponse`, which do not
+    have one.
+    """
     match message:
-        case Vote() | Proposal():  # nearly all
+        case Vote() | Proposal():  # the common case
             return message.epoch
         case Decided(certificate):
             return certificate.epoch
@@ -154,12 +171,12 @@ def epoch_of(message: Message) -> Epoch | None:
 
 
 def certificate_digest(certificate: Certificate | None) -> bytes:
-    """Return 32 bytes that identify what a certificate says, whoever signed it."""
+    """Return a 32-byte digest of a certificate's contents, excluding its signatures."""
     if certificate is None:
         return bytes(32)
     return shown_digest(certificate.phase, certificate.epoch, certificate.view, certificate.height, certificate.link)  # fmt: skip
 
 
 def changes_digest(changes: tuple[ViewChange, ...]) -> bytes:
-    """Return a hash over the view changes of a new view, in order."""
+    """Return the hash of the view changes in a NEW-VIEW message, in order."""
     return _CHANGES.hash(b"".join(MESSAGE.encode(change) for change in changes))

@@ -1,11 +1,16 @@
-"""How blocks become final while the leader works: proposal, PREPARE votes, COMMIT votes (Castro and Liskov 1999, section 4.2).
+"""PBFT's normal-case protocol: proposal, PREPARE votes and COMMIT votes (Castro and Liskov 1999,
+section 4.2).
 
-The leader proposes a block, and each member that agrees votes PREPARE. A quorum of these votes is a prepared certificate; whoever
-has one votes COMMIT. A quorum of COMMIT votes makes the block final, and its ancestors with it.
-In one view a member votes PREPARE first for the view's tip, and then only for children of the last block that it voted for, or of the
-last final one. So a vote for a block is also a vote for all its ancestors that are not final yet.
-Not here: whether a block is valid (the engine's owner judges it), and how a view is left (`view_change`). `DIVERGENCE.md` lists the
-differences from the paper.
+The leader proposes a block, and each validator that accepts it votes PREPARE. A quorum of PREPARE
+votes forms a prepared certificate, and a validator that has one votes COMMIT. A quorum of COMMIT
+votes makes the block and its ancestors final.
+
+Within a view, a validator votes PREPARE first for the view's tip, and after that only for a child
+of the last block it voted for or of the last final block. A vote for a block is therefore also a
+vote for all of its non-final ancestors.
+
+The replica validates blocks, and `consensus.pbft.view_change` replaces the leader. `DIVERGENCE.md`
+lists the differences from the paper.
 """
 
 from tallystick.consensus.api import (
@@ -30,24 +35,27 @@ from tallystick.network.wire.ids import Height, Link, NodeId
 from tallystick.network.wire.signing import Phase, disagree_message, proposal_message
 
 EMPTY_AFTER_FAILED_VIEWS = 3
-"""After so many views without a final block, leaders propose empty blocks. So transactions that make every proposal fail cannot stop the
-network."""
+"""Number of views without a final block after which leaders propose empty blocks. This keeps
+transactions that make every proposal fail from stopping the network.
+"""
 
 
-# -- the leader --------------------------------------------------------------------------------------------------------
+# -- Leader ----------------------------------------------------------------------------------------
 
 
 def propose(state: PbftState, now_ms: int) -> bool:
-    """As the leader, propose the view's tip first; later ask the owner to make a block when one is due.
+    """As the leader, propose the view's tip first, and afterwards request a new block from the
+    replica whenever one is due.
 
-    Return True if this was the view's first step: there may be a block to judge now, so call `advance` again.
+    Return True on the view's first step. There may then be a block to validate, so the caller must
+    call `advance` again.
     """
     if not state.leads or state.making is not None or state.halted:
         return False
     opens = state.head is None
     if opens and not _take_tip(state, now_ms):
         return False
-    height, link = present(state.head, "a leader that proposes has a head", view=state.view)
+    height, link = present(state.head, "the leader has no head block to build on", view=state.view)
     if height < state.final_height:
         height, link = state.head = (state.final_height, state.final_link)
     at_ms = due_ms(state)
@@ -59,22 +67,24 @@ def propose(state: PbftState, now_ms: int) -> bool:
 
 
 def due_ms(state: PbftState) -> int | None:
-    """Return the time from which on we may propose another block; None: not before something else happens."""
+    """Return the earliest time at which we may propose another block, or None if another event must
+    happen first.
+    """
     if state.head is None or state.making is not None or not state.leads:
         return None
     if state.closes(state.head[1]):
-        return None  # the last block of the epoch: the next one belongs to the next epoch's engine
+        return None  # the epoch's last block: the next engine builds on it
     tip, (height, link) = state.tip, state.head
     carried = tip is not None and tip.link == link and height > state.final_height
     if carried and state.own_prepares.get(height) != link:
-        return (
-            None  # our owner has not executed the tip yet, so it cannot make a block on top of it
-        )
+        return None  # the replica must execute the tip before it can build on it
     return state.batching.due_ms(state.in_flight, state.batching.last_proposal_ms)
 
 
 def _take_tip(state: PbftState, now_ms: int) -> bool:
-    """Propose the view's tip, unless it is final already. Return False if we do not have its block yet."""
+    """Propose the view's tip, unless it is already final. Return False if we do not have the block
+    yet.
+    """
     tip = state.tip
     if tip is None or tip.height <= state.final_height:
         state.head = (state.final_height, state.final_link)
@@ -83,16 +93,16 @@ def _take_tip(state: PbftState, now_ms: int) -> bool:
         return True
     block = state.blocks.get(tip.link)
     if block is None:
-        return False  # `ask_for_tip` has asked for it, and does so again with every resend
+        return False  # `ask_for_tip` has requested it, and retries on every retransmission
     state.head = (block.height, block.link)
     _send_proposal(state, block, now_ms)
     return True
 
 
 def on_block_made(state: PbftState, made: BlockMade, now_ms: int) -> None:
-    """Propose the block that our owner has made."""
+    """Propose the block that the replica has just built."""
     if state.making != made.parent_link:
-        return  # the view was left meanwhile
+        return  # the view changed in the meantime
     state.making = None
     if not state.leads or state.head is None or state.head[1] != made.parent_link:
         return
@@ -103,7 +113,7 @@ def on_block_made(state: PbftState, made: BlockMade, now_ms: int) -> None:
 
 
 def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
-    """Sign a proposal and send it, if the guard allows it."""
+    """Sign and broadcast a proposal, if the double-sign guard allows it."""
     if not state.guard.may_propose(state.view, block.height, block.link):
         state.note("guard-refused", kind="proposal", height=block.height)
         state.may_lead = False
@@ -115,9 +125,7 @@ def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
     state.keep_guard()
     proposal = signed_proposal(state, block)
     if state.prepared_in == state.view:
-        state.say(
-            proposal
-        )  # it need not wait for the disk: after a restart we would not lead this view again
+        state.say(proposal)  # no sync needed: after a restart we would not lead this view again
     else:
         state.promise(proposal)
     state.note("propose", view=state.view, height=block.height, link=block.link)
@@ -137,11 +145,13 @@ def signed_proposal(state: PbftState, block: Block) -> Proposal:
     return Proposal(setup.epoch, state.view, block.data, state.sign(message))
 
 
-# -- every member ------------------------------------------------------------------------------------------------------
+# -- All validators --------------------------------------------------------------------------------
 
 
 def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
-    """Keep the leader's first proposal (PRE-PREPARE) for each height of this view. A second one that differs is evidence."""
+    """Store the leader's first proposal (PRE-PREPARE) for each height in this view. A conflicting
+    second proposal is reported as equivocation.
+    """
     view, setup = proposal.view, state.setup
     if proposal.epoch != setup.epoch or sender != state.leader_of(view):
         return None
@@ -153,11 +163,11 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     if not state.final_height <= block.height <= state.final_height + HEIGHTS_AHEAD_MAX:
         return None
     if view < state.view:
-        # We left that view, but the others may still make this block final: keep its bytes.
+        # We have left that view, but the others may still finalize this block, so cache it.
         state.out.append(HoldBlock(block))
         return None
     known = state.proposals.get(block.height)
-    if known is not None:  # section 4.2: no other PRE-PREPARE for this view and number was accepted
+    if known is not None:  # section 4.2: accept only one PRE-PREPARE per view and sequence number
         if known != block.link:
             state.note("equivocation", sender=sender, height=block.height)
             accusing.two_proposals(
@@ -179,7 +189,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
 
 
 def _stash(state: PbftState, proposal: Proposal) -> None:
-    """Keep a proposal of a view that we have not entered yet."""
+    """Buffer a proposal for a view that we have not entered yet."""
     if proposal.view <= state.view + VIEWS_AHEAD_MAX:
         kept = state.stash.setdefault(proposal.view, [])
         if len(kept) < 2 * state.setup.pipeline:
@@ -187,19 +197,17 @@ def _stash(state: PbftState, proposal: Proposal) -> None:
 
 
 def advance(state: PbftState) -> None:
-    """Ask the owner to judge the block that we may vote for next, if the leader has proposed it."""
+    """Request validation of the next block that we may vote for, if the leader has proposed it."""
     if not state.active or state.judging is not None or not state.may_sign:
         return None
     block = _next_block(state)
     if block is None or block.link in state.refused:
         return None
     if block.link == state.final_link:
-        _prepare(
-            state, block
-        )  # final here already: vote for it again, so that the others get it final, too
+        _prepare(state, block)  # already final here: vote again so that the others can finalize it
         if state.final_certificate is not None:
             state.say(Decided(state.final_certificate))
-        return advance(state)  # the leader may have proposed its child, too
+        return advance(state)  # the leader may already have proposed its child
     state.judging = block.link
     carried = state.tip is not None and state.tip.link == block.link
     state.out.append(Judge(state.view, block, not carried, state.view - state.final_view))
@@ -207,10 +215,10 @@ def advance(state: PbftState) -> None:
 
 
 def _next_block(state: PbftState) -> Block | None:
-    """Return the proposal that we may vote for next, or None if it is not here.
+    """Return the next proposed block that we may vote for, or None if it has not arrived.
 
-    It is a child of the last block that we voted for in this view. If there is none, it is the view's tip, or a child of the last
-    final block if the tip is final.
+    This is a child of the last block we voted for in this view. If we have not voted yet, it is the
+    view's tip, or a child of the last final block if the tip is final.
     """
     last, tip = state.last, state.tip
     if last is not None and last[0] >= state.final_height:
@@ -225,21 +233,23 @@ def _next_block(state: PbftState) -> Block | None:
 
 
 def _proposed(state: PbftState, height: Height) -> Block | None:
-    """Return the block that the leader proposed for this height."""
+    """Return the block that the leader proposed at `height`, or None."""
     link = state.proposals.get(height)
     return None if link is None else state.blocks.get(link)
 
 
 def _child_of(state: PbftState, height: Height, link: Link) -> Block | None:
-    """Return the proposed block on top of this one."""
+    """Return the proposed child of the given block, or None."""
     child = _proposed(state, Height(height + 1))
     if child is None or child.parent_link != link or state.closes(link):
-        return None  # what follows the last block of the epoch belongs to the next epoch's engine
+        return None  # children of the epoch's last block belong to the next engine
     return child
 
 
 def on_judged(state: PbftState, judged: Judged) -> None:
-    """Vote for the block if our owner agrees. If it disagrees, tell the others what our execution gave."""
+    """Vote PREPARE for a block that passed validation. If our execution result differs, report that
+    to the other validators.
+    """
     if judged.view != state.view or judged.link != state.judging or not state.active:
         return
     if not state.may_sign:
@@ -258,7 +268,7 @@ def on_judged(state: PbftState, judged: Judged) -> None:
 
 
 def _prepare(state: PbftState, block: Block) -> None:
-    """Vote PREPARE for this block, if the guard allows it."""
+    """Vote PREPARE for `block`, if the double-sign guard allows it."""
     if not state.guard.may_prepare(
         state.view, block.height, block.link, block.parent_link, state.final_link
     ):
@@ -272,7 +282,7 @@ def _prepare(state: PbftState, block: Block) -> None:
 
 
 def _vote(state: PbftState, phase: Phase, height: Height, link: Link, parent_link: Link) -> None:
-    """Sign a vote; it is sent once the guard's record is on disk."""
+    """Sign a vote and send it once the double-sign guard's record is durable."""
     state.keep_guard()
     signature = state.sign(state.vote_bytes(phase, state.view, height, link, parent_link))
     epoch = state.setup.epoch
@@ -281,9 +291,11 @@ def _vote(state: PbftState, phase: Phase, height: Height, link: Link, parent_lin
 
 
 def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
-    """Keep a member's vote. Return True if there are now enough votes for a certificate that we lack.
+    """Record a validator's vote. Return True if there may now be enough votes for a new
+    certificate.
 
-    The vote may be old, repeated or forged: its signature is checked when a certificate is made of it.
+    The vote may be stale, duplicated or forged. Its signature is verified only when it is used in a
+    certificate.
     """
     phase, view, height = vote.phase, vote.view, vote.height
     if sender != state.setup.me:
@@ -307,7 +319,9 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
 
 
 def count(state: PbftState, now_ms: int) -> None:
-    """Make certificates of the votes. Vote COMMIT for blocks that are prepared now, and report those that are final now."""
+    """Form certificates from the recorded votes, vote COMMIT for newly prepared blocks, and report
+    newly final blocks.
+    """
     if state.active:
         for height, link in tuple(state.own_prepares.items()):
             if height in state.prepared:
@@ -316,7 +330,8 @@ def count(state: PbftState, now_ms: int) -> None:
             if certificate is not None:
                 _on_prepared(state, certificate)
     quorum, final_height, decided = state.quorum, state.final_height, None
-    # Only those with a quorum of votes: a hostile member may vote for every height and view.
+    # Consider only positions with a quorum of votes, because a malicious validator can vote at
+    # every height and view.
     full = [
         (place, ballots)
         for place, ballots in state.ballots.items()
@@ -334,7 +349,9 @@ def count(state: PbftState, now_ms: int) -> None:
 
 
 def _on_prepared(state: PbftState, certificate: Certificate) -> None:
-    """Vote COMMIT for a prepared block. The prepared certificate is on disk before the vote is sent."""
+    """Vote COMMIT for a prepared block. The prepared certificate is persisted before the vote is
+    sent.
+    """
     state.prepared.add(certificate.height)
     state.raise_high(certificate)
     if not state.guard.may_commit(state.view, certificate.height, certificate.link):
@@ -345,7 +362,9 @@ def _on_prepared(state: PbftState, certificate: Certificate) -> None:
 
 
 def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: int) -> None:
-    """Report the block and its ancestors as final. If we did not vote for all of them, ask the owner to fetch them instead."""
+    """Finalize the certified block and its ancestors. If we did not vote for all of them, ask the
+    replica to fetch them instead.
+    """
     state.raise_high(certificate)
     if certificate.height <= state.final_height:
         return
@@ -364,7 +383,9 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
 
 
 def became_final(state: PbftState, certificate: Certificate, now_ms: int) -> None:
-    """Remember the new last final block, and forget what is below it. Called after votes and after catching up."""
+    """Record a new last final block and discard older state. Called after a commit quorum and after
+    catching up.
+    """
     state.final_height, state.final_link = certificate.height, certificate.link
     state.final_certificate = certificate
     state.raise_high(certificate)
@@ -372,16 +393,16 @@ def became_final(state: PbftState, certificate: Certificate, now_ms: int) -> Non
     state.forget_below(certificate.height)
     judged = state.blocks.get(state.judging) if state.judging is not None else None
     if judged is None or judged.height <= certificate.height:
-        state.judging = None  # it is final without our vote, so the owner will not answer any more
+        state.judging = None  # finalized without our vote, so no validation result will arrive
     state.synchronizer.progress(now_ms, state.outstanding > 0)
     state.note("final", view=certificate.view, height=certificate.height, link=certificate.link)
 
 
-# -- disagreement ------------------------------------------------------------------------------------------------------
+# -- Execution mismatches --------------------------------------------------------------------------
 
 
 def _disagree(state: PbftState, block: Block, own: Link) -> None:
-    """Tell the others that executing this block gave another link here."""
+    """Tell the other validators that executing `block` gave us a different block hash."""
     setup = state.setup
     message = disagree_message(
         setup.chain, setup.lane, setup.epoch, state.view, block.height, block.link, own
@@ -391,9 +412,11 @@ def _disagree(state: PbftState, block: Block, own: Link) -> None:
 
 
 def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
-    """Count members whose execution of a proposal differs. From f+1 on raise an alarm, since one of them is honest.
+    """Count validators whose execution of a proposal differs from the leader's, and raise an alert
+    at f+1, since at least one is then honest.
 
-    If the proposal is the view's tip, and not final, halt as well: the view can only go on from that block.
+    If the proposal is the view's tip and is not final, also halt, because the view can only
+    continue from that block.
     """
     if said.epoch != state.setup.epoch or said.view != state.view:
         return None
@@ -419,7 +442,9 @@ def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
 
 
 def ask_for_tip(state: PbftState) -> None:
-    """As the leader, ask the others for the tip's block if we lack it. It has a certificate, so f+1 honest members have it."""
+    """As the leader, request the tip block from the other validators if we do not have it. It is
+    certified, so f+1 honest validators have it.
+    """
     tip = state.tip
     if tip is None or not state.leads or state.head is not None:
         return

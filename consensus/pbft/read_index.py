@@ -1,9 +1,13 @@
-"""Answers `ReadIndex`: finds a height above which no member had a final block when the question was asked.
+"""Read index for PBFT: finds a height at or above every block that was final when the read was
+requested.
 
-We ask all members for their certificate of the highest block, and take the highest of a quorum's answers. This misses no final block:
-a quorum voted COMMIT for it, each with the prepared certificate on its disk, and any other quorum shares an honest member with that
-one. Certificates prove themselves, so a liar can hide what it knows but not invent a height.
-There may be no final block at the height yet: the certificate may be a prepared one, and another block may even take its place.
+The node asks all validators for their highest certificate and takes the maximum over a quorum of
+replies. This cannot miss a final block: a quorum voted COMMIT for it, each with the prepared
+certificate on disk, and any two quorums share an honest validator. Certificates are
+self-authenticating, so a faulty validator can hide one but cannot invent a height.
+
+The block at the returned height may not be final yet. The certificate may be only a prepared
+certificate, and another block may still replace that one.
 """
 
 from tallystick.consensus.api import IndexKnown
@@ -15,11 +19,13 @@ from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.wire.ids import Height, NodeId
 
 ROUNDS_MAX = 8
-"""How many rounds may wait for answers. One more, and the oldest is given up."""
+"""Maximum number of rounds awaiting replies. Starting another one drops the oldest."""
 
 
 def read(state: PbftState, round_: int) -> None:
-    """Begin a round for our owner. Our own certificate counts as one answer, so this waits until `rollback_check` is done."""
+    """Start a read index round. Our own certificate counts as one reply, so no round starts until
+    the rollback check is complete.
+    """
     if not state.may_sign:
         return
     shown = highest(state)
@@ -32,15 +38,17 @@ def read(state: PbftState, round_: int) -> None:
 
 
 def on_ask_index(state: PbftState, sender: NodeId, ask: AskIndex) -> None:
-    """Answer another member with our certificate for the highest block. It need not wait for our disk: the signers have it on theirs."""
+    """Reply to a read index request with our highest certificate. No sync is needed, because its
+    signers have already persisted their votes.
+    """
     if ask.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
         state.say(ShowIndex(state.setup.epoch, ask.round, highest(state)), sender)
 
 
 def highest(state: PbftState) -> Certificate | None:
-    """Return our certificate for the highest block, prepared or commit.
+    """Return our prepared or commit certificate with the greatest height.
 
-    It may be another than our largest one, which is chosen by view first.
+    This can differ from `state.high`, which is ranked by view first.
     """
     known = [each for each in (state.high, state.final_certificate) if each is not None]
     return max(
@@ -49,9 +57,11 @@ def highest(state: PbftState) -> Certificate | None:
 
 
 def on_show_index(state: PbftState, sender: NodeId, shown: ShowIndex, now_ms: int) -> None:
-    """Count an answer. Its certificate is checked only if it is above what we know, and once for each member and round.
+    """Count a reply to a read index request.
 
-    If it proves a final block that we lack, use it: in an idle network nothing else may tell us of that block.
+    The certificate is verified only if it is higher than what we know, and only once per validator
+    and round. If it proves a final block that we are missing, it is applied, because on an idle
+    network we might not learn of that block otherwise.
     """
     answers = state.reads.get(shown.round)
     if answers is None or shown.epoch != state.setup.epoch or sender in answers:
@@ -70,7 +80,7 @@ def on_show_index(state: PbftState, sender: NodeId, shown: ShowIndex, now_ms: in
 
 
 def _confirm(state: PbftState, round_: int) -> None:
-    """Answer the round, and all earlier ones, once a quorum has answered us."""
+    """Complete a read index round, and all earlier rounds, once a quorum has replied."""
     answers = state.reads[round_]
     if len(answers) >= state.quorum:
         state.out.append(IndexKnown(round_, max(answers.values())))

@@ -1,7 +1,8 @@
-"""Says what a PBFT member is waiting for, when an operator asks.
+"""Reports to the operator what a PBFT validator is waiting for.
 
-For a block to become final, a quorum must be connected, the view open, and the next block proposed, judged, prepared and committed, in
-this order. The member waits for the first of these that is missing.
+A block becomes final after these steps, in order: a quorum is connected, the view is active, and
+the block is proposed, validated, prepared and committed. The validator is waiting for the first
+step that is incomplete.
 """
 
 from tallystick.consensus.pbft.state import PbftState
@@ -11,10 +12,10 @@ from tallystick.network.wire.signing import Phase as VotePhase
 
 
 def waiting_of(state: PbftState) -> Waiting:
-    """Return the first thing that is missing."""
+    """Return the first unmet condition for finalizing the next block."""
     everybody, quorum = state.members, state.quorum
     if state.halted:
-        return _wait(state, Phase.PEOPLE, (), 0, f"people: {state.alarm}")
+        return _wait(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
     if not state.reaches_quorum:
         down = missing(everybody, {state.setup.me, *state.connected})
         needed = quorum - 1 - len(state.connected)
@@ -40,7 +41,7 @@ def _between_views(state: PbftState) -> Waiting:
             Phase.VIEW_CHANGES,
             awaited,
             needed,
-            f"VIEW-CHANGE messages for view {state.view} of {some_of(needed, awaited)}",
+            f"VIEW-CHANGE messages for view {state.view} from {some_of(needed, awaited)}",
         )
     leader = state.leader
     return _wait(
@@ -48,29 +49,34 @@ def _between_views(state: PbftState) -> Waiting:
         Phase.NEW_VIEW,
         (leader,),
         1,
-        f"the NEW-VIEW message of member {leader} for view {state.view}{_or_the_next(state)}",
+        f"the NEW-VIEW message from member {leader} for view {state.view}{_or_the_next(state)}",
     )
 
 
 def _or_the_next(state: PbftState) -> str:
-    """Say whether the next view may help. It does not once every member has led in vain: then some of them do not reach each other."""
+    """Return a status suffix that says whether the next view is likely to help.
+
+    Once every validator has failed as leader, it will not, because some validators cannot reach
+    each other.
+    """
     if state.synchronizer.failed < len(state.members):
-        return ", or the next view, which comes by itself"
+        return ", or the next view, which starts automatically"
     return (
-        f"; but {state.synchronizer.failed} views in a row brought no block, so the next alone will not help:"
-        " ask each member why it waits, one may lack a connection to another"
+        f"; {state.synchronizer.failed} views in a row produced no block, so another view "
+        "change will not help. Check what each member is waiting for: two of them may be "
+        "disconnected from each other"
     )
 
 
 def _open_view(state: PbftState) -> Waiting:
-    """Return what the lowest block that is not final waits for."""
+    """Return what the lowest non-final block is waiting for in an active view."""
     heights = [height for height in state.proposals if height > state.final_height]
     if not heights:
         return _no_proposal(state)
     height = min(heights)
     link = state.proposals[height]
     if state.own_prepares.get(height) != link and link not in state.refused:
-        what = "a vote of our own: the block proposed is still judged here"
+        what = "this node's vote: it is still validating the proposed block"
         return _wait(state, Phase.JUDGEMENT, (state.setup.me,), 1, what)
     if height not in state.prepared:
         return _votes(state, Phase.PREPARES, VotePhase.PREPARE, height, link)
@@ -82,7 +88,8 @@ def _votes(state: PbftState, phase: Phase, kind: VotePhase, height: Height, link
     voted = {node for node, vote in ballots.items() if vote.link == link}
     awaited, needed = missing(state.members, voted), max(0, state.quorum - len(voted))
     what = (
-        f"{kind.name} votes for height {height} in view {state.view} of {some_of(needed, awaited)}"
+        f"{kind.name} votes for height {height} in view {state.view} from "
+        f"{some_of(needed, awaited)}"
     )
     if link in state.refused:
         what += "; this node refused the block itself"
@@ -94,8 +101,8 @@ def _no_proposal(state: PbftState) -> Waiting:
     lacks_tip = tip is not None and tip.height > state.final_height and tip.link not in state.blocks
     if state.leads and lacks_tip:
         others = missing(state.members, {state.setup.me})
-        return _wait(state, Phase.TIP, others, 1, f"the bytes of the certified block, from one of {names(others)}")  # fmt: skip
+        return _wait(state, Phase.TIP, others, 1, f"the contents of the certified block, from one of {names(others)}")  # fmt: skip
     if state.leads and state.making is not None:
-        return _wait(state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is making")
-    what = f"a proposal of member {leader}{_or_the_next(state)}"
+        return _wait(state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is building")
+    what = f"a proposal from member {leader}{_or_the_next(state)}"
     return _wait(state, Phase.PROPOSAL, (leader,), 1, what)

@@ -1,7 +1,8 @@
-"""What a PBFT member remembers, with the small questions that all rules ask about it.
+"""The state of a PBFT validator, with the helper methods that the protocol rules share.
 
-On disk are the view, the largest certificate and the member's own view change (`EngineRecord`), the guard's record, and each block that
-it voted for. After a restart it learns the rest from the others' messages.
+The persistent part consists of `EngineRecord` (the view, the highest certificate and the
+validator's own view change), the double-sign guard's record, and every block that the validator
+voted for. After a restart, the rest is recovered from other validators' messages.
 """
 
 from dataclasses import dataclass, field
@@ -30,29 +31,38 @@ from tallystick.network.wire.ids import Height, Link, NodeId, View
 from tallystick.network.wire.signing import Phase, vote_message
 
 HEIGHTS_AHEAD_MAX = 64
-"""Votes and proposals further above the last final block are dropped. A member that is so far behind fetches final blocks instead."""
+"""How far above the last final block votes and proposals are accepted. A validator that is further
+behind fetches final blocks instead.
+"""
 
 HELP_MS_MIN = 50
-"""A member that asks for help again sooner is not answered, since answers are signed and written to disk. Honest members wait three times as
-long."""
+"""Minimum interval between retransmissions to one validator, which are costly because they are
+signed and synced. Honest validators wait three times as long between requests.
+"""
 
 CHECK_COST_MS = 20
-"""Checking a view change, or answering `AskSigned`, takes a quorum of signature checks. Of each member, one in this time is looked at …"""
+"""Rate limit per validator for expensive messages: one per this interval. Verifying a view change
+or answering a `SignedStatementsRequest` takes a quorum of signature checks.
+"""
 
 CHECKS_AHEAD_MS = 400
-"""… and up to twenty at once. Honest members leave a few views in a second, and send each view change more than once."""
+"""Burst allowance for that rate limit, about twenty messages. Honest validators may pass through
+several views in a second, and they resend each view change.
+"""
 
 VIEWS_AHEAD_MAX = 2
-"""Votes and proposals of views further ahead are dropped. The NEW-VIEW message brings what is needed."""
+"""How many views ahead votes and proposals are accepted. A validator that is further behind
+recovers from the NEW-VIEW message.
+"""
 
 
 class EngineRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The engine's record on disk."""
+    """The persistent state of the PBFT engine."""
 
     view: View
     high: Certificate | None
     change: ViewChange | None
-    """Our own view change for `view`, to be sent again after a restart."""
+    """Our own view change for `view`, kept so that it can be resent after a restart."""
 
 
 RECORD = Codec(EngineRecord, bytes_max=64 * 1024)
@@ -60,10 +70,12 @@ RECORD = Codec(EngineRecord, bytes_max=64 * 1024)
 
 @dataclass(slots=True)
 class PbftState:
-    """Everything that one engine remembers. The rules change it and put effects into `out`.
+    """The complete state of one PBFT engine. The protocol rules mutate it and append effects to
+    `out`.
 
-    Certificates are compared by (view, height). What the fields say of each other holds between any two events; the unit tests check it
-    after each one (`tests/unit/consensus/invariants.py`).
+    Certificates are ranked by (view, height). The relations documented on the fields hold between
+    any two events, and the unit tests check them after each event
+    (`tests/unit/consensus/invariants.py`).
     """
 
     setup: Setup
@@ -74,83 +86,102 @@ class PbftState:
     final_height: Height
     final_link: Link
     final_certificate: Certificate | None
-    """Of the block at `final_height`; at most `high`. None: nothing is final in this epoch yet."""
+    """The certificate of the block at `final_height`, never ranked above `high`. None if nothing is
+    final in this epoch yet.
+    """
     view: View
     active: bool = True
-    """True while the view is open: proposals are judged and voted for. False between views."""
+    """True while the view is active and proposals are validated and voted on. False during a view
+    change.
+    """
     may_lead: bool = True
-    """False for a leader that restarted in this view: it may not remember what it proposed."""
+    """False for a leader that restarted in this view, because it may not remember what it
+    proposed.
+    """
     prepared_in: View | None = None
-    """The last view in which a PREPARE of ours is on disk, at most `view`. After a restart we will not lead that view again."""
+    """The latest view in which we have a durable PREPARE, at most `view`. After a restart we will
+    not lead that view again.
+    """
     tip: Certificate | None = None
-    """The certificate of the block on which this view began. It is of an earlier view, and at most `high`."""
+    """The certificate of the block that this view builds on. It is from an earlier view and never
+    ranked above `high`.
+    """
     high: Certificate | None = None
-    """The largest certificate that we know, prepared or commit. Only a larger one replaces it."""
+    """The highest-ranked prepared or commit certificate that we know. It never decreases."""
     change: ViewChange | None = None
-    """Our own last view change, to `view` or an earlier one."""
+    """Our most recent view change, for `view` or an earlier view."""
     new_view: NewView | None = None
-    """The NEW-VIEW message with which this view began. Every open view but the first has one."""
+    """The NEW-VIEW message that started this view. Every active view except view 0 has one."""
     blocks: dict[Link, Block] = field(default_factory=dict)
-    """The blocks that we know, from the last final height on."""
+    """Known blocks at or above the last final height, by hash."""
     proposals: dict[Height, Link] = field(default_factory=dict)
-    """What the leader proposed in this view, from `final_height` to the height of `head`."""
+    """The leader's proposals in this view, from `final_height` to the height of `head`."""
     proposal_signatures: dict[Height, bytes] = field(default_factory=dict)
-    """The leader's signatures, already checked. If it proposes a second block for a height, they are the evidence."""
+    """The leader's verified proposal signatures, kept as evidence in case it proposes a second
+    block at the same height.
+    """
     own_prepares: dict[Height, Link] = field(default_factory=dict)
-    """The blocks that got our PREPARE in this view: a part of `proposals`."""
+    """The blocks that we voted PREPARE for in this view, a subset of `proposals`."""
     last: tuple[Height, Link] | None = None
-    """The last block that got our PREPARE in this view: the highest of `own_prepares`, or what the guard remembers from before a restart.
-    The next one must be its child (DIVERGENCE.md)."""
+    """The last block that we voted PREPARE for in this view: the highest in `own_prepares`, or the
+    one that the guard recorded before a restart. The next must be its child (see DIVERGENCE.md).
+    """
     head: tuple[Height, Link] | None = None
-    """As the leader: our last proposal in this view, at `last` or above it."""
+    """Leader only: our latest proposal in this view, at or above `last`."""
     making: Link | None = None
-    """The parent of the block that our owner is making; only while we lead."""
+    """Leader only: the parent of the block that the replica is building."""
     judging: Link | None = None
-    """The block that our owner is judging: one of `proposals`."""
+    """The block that the replica is validating, one of `proposals`."""
     refused: set[Link] = field(default_factory=set)
-    """Proposals of this view that we do not vote for."""
+    """Proposals in this view that we will not vote for."""
     prepared: set[Height] = field(default_factory=set)
-    """Heights that have a prepared certificate in this view: a part of those of `proposals`."""
+    """Heights with a prepared certificate in this view, a subset of the heights in `proposals`."""
     ballots: dict[tuple[View, Height, Phase], dict[NodeId, Vote]] = field(default_factory=dict)
-    """The first vote of each member."""
+    """Each validator's first vote at each position."""
     genuine: set[tuple[NodeId, bytes, bytes]] = field(default_factory=set)
-    """(signer, message, signature) of votes whose signatures are checked."""
+    """(signer, message, signature) of each vote whose signature has been verified."""
     changes: dict[NodeId, ViewChange] = field(default_factory=dict)
-    """The highest view change of each member. While the view is open, only those to later views."""
+    """Each validator's highest view change. While the view is active, only those for later views
+    are kept.
+    """
     disagreements: dict[Link, set[NodeId]] = field(default_factory=dict)
-    """Proposed block → members whose execution gave another link."""
+    """For each proposed block, the validators whose execution produced a different block hash."""
     stash: dict[View, list[Proposal]] = field(default_factory=dict)
-    """Proposals of views that we have not entered yet."""
+    """Buffered proposals for views that we have not entered yet."""
     helped_ms: dict[NodeId, int] = field(default_factory=dict)
-    """When we last sent each member our earlier messages again."""
+    """When we last retransmitted messages to each validator."""
     checked_until_ms: dict[NodeId, int] = field(default_factory=dict)
-    """For `may_check`: until when each member has used up its share of our signature checks."""
+    """Rate limiter state for `may_check`: the time until which each validator has used its
+    budget.
+    """
     reads: dict[int, dict[NodeId, Height]] = field(default_factory=dict)
-    """Round of our own reads → the height that each answer showed."""
+    """For each of our read index rounds, the height that each validator reported."""
     heard_of: dict[NodeId, dict[Kind, Vote | Statement]] = field(init=False)
-    """The highest statement of each kind that each other member sent us in this epoch."""
+    """The highest statement of each kind received from each other validator in this epoch."""
     asking: Asking | None = None
-    """The question what our key signed before (`rollback_check`). While it is here, we sign nothing."""
+    """The rollback check in progress, or None. Nothing is signed while this is set."""
     asked: Asking | None = None
-    """The same question, once enough peers have answered: the others' answers are still checked."""
+    """The completed rollback check, kept so that late replies are still verified."""
     connected: set[NodeId] = field(default_factory=set)
-    """Members to which we have a connection."""
+    """The validators that we are connected to."""
     outstanding: int = 0
-    """Known transactions that are not final."""
+    """Number of known transactions that are not final."""
     alarm: str | None = None
     halted: bool = False
     resend_at_ms: int = 0
     out: list[Effect] = field(default_factory=list)
-    """The effects of the event that is being handled."""
+    """The effects produced so far for the current event."""
     convictions: Convictions = field(init=False)
     members: tuple[NodeId, ...] = field(init=False)
-    """Everybody who votes in this epoch, by ascending id. Kept here, with `quorum` and `faults`, because every event needs them."""
+    """The ids of this epoch's validators, ascending. Cached, like `quorum` and `faults`, because
+    every event needs them.
+    """
     leader: NodeId = field(init=False)
     """The leader of `view`."""
     quorum: int = field(init=False)
-    """How many votes make a certificate."""
+    """Number of votes required for a certificate."""
     faults: int = field(init=False)
-    """How many members may be faulty (f)."""
+    """Number of faulty validators tolerated (f)."""
 
     def __post_init__(self) -> None:
         setup, verify = self.setup, self.crypto.verify
@@ -161,15 +192,17 @@ class PbftState:
         self.leader = self.leader_of(self.view)
         self.heard_of = {member: {} for member in self.members}
 
-    # -- questions -----------------------------------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------------
 
     def closes(self, link: Link) -> bool:
-        """Return True if this block is the last of our epoch. What stands on it belongs to the next epoch's engine."""
+        """Return True if this is the last block of the epoch. Its children belong to the next
+        epoch's engine.
+        """
         block = self.blocks.get(link)
         return block is not None and block.closes
 
     def leader_of(self, view: View) -> NodeId:
-        """Return the leader of a view. Members take turns, by ascending id."""
+        """Return the leader of `view`. Leadership rotates through the validators in order of id."""
         members = self.members
         return members[view % len(members)]
 
@@ -180,22 +213,22 @@ class PbftState:
 
     @property
     def reaches_quorum(self) -> bool:
-        """True while we are connected to a quorum. Without one, leaving a view would help nobody."""
+        """True while we are connected to a quorum. Without one, a view change cannot succeed."""
         return len(self.connected) + 1 >= self.quorum
 
     @property
     def leads(self) -> bool:
-        """True if we lead this view and may propose."""
+        """True if we are the leader of this view and may propose."""
         return self.leader == self.setup.me and self.active and self.may_lead and self.may_sign
 
     @property
     def may_sign(self) -> bool:
-        """True once enough peers have said what our key signed before, unless this engine has halted."""
+        """True if the rollback check is complete and the engine has not halted."""
         return self.asking is None and not self.halted
 
     @property
     def in_flight(self) -> int:
-        """How many blocks we have proposed that are not final yet."""
+        """Number of blocks that we have proposed and that are not final yet."""
         return max(0, self.head[0] - self.final_height) if self.head is not None else 0
 
     def vote_bytes(
@@ -205,7 +238,9 @@ class PbftState:
         return vote_message(setup.chain, setup.lane, setup.epoch, view, height, phase, link, parent)
 
     def may_help(self, member: NodeId, now_ms: int) -> bool:
-        """Return True if we may send this member our earlier messages again. Asking for them is cheap, answering is not."""
+        """Return True if the rate limit allows another retransmission to `member`. Requests are
+        cheap to send but expensive to answer.
+        """
         last_ms = self.helped_ms.get(member)
         if last_ms is not None and now_ms < last_ms + HELP_MS_MIN:
             return False
@@ -213,28 +248,39 @@ class PbftState:
         return True
 
     def may_check(self, member: NodeId, now_ms: int) -> bool:
-        """Return True if we may check another message of this member that takes many signature checks."""
+        """Return True if the rate limit allows verifying another signature-heavy message from
+        `member`.
+        """
         until_ms = max(now_ms, self.checked_until_ms.get(member, 0))
         if until_ms > now_ms + CHECKS_AHEAD_MS:
             return False
         self.checked_until_ms[member] = until_ms + CHECK_COST_MS
         return True
 
-    # -- effects -------------------------------------------------------------------------------------------------------
+    # -- Effects -----------------------------------------------------------------------------------
 
     def sign(self, message: bytes) -> bytes:
-        """Return our signature over `message`. Every statement of this engine is signed here."""
-        invariant(self.may_sign, "a signature before the peers were asked", view=self.view)
+        """Return our signature of `message`. All of the engine's statements are signed through this
+        method.
+        """
+        invariant(
+            self.may_sign,
+            "attempted to sign before the rollback check completed, or after halting",
+            view=self.view,
+        )
         return self.crypto.sign(message)
 
     def say(self, message: Message, to: NodeId | None = None) -> None:
-        """Send a message that does not depend on what is on our disk."""
+        """Send a message immediately. The message must not depend on state that is not durable
+        yet.
+        """
         self.out.append(Say(MESSAGE.encode(message), to))
 
     def promise(self, message: Message, to: NodeId | None = None) -> None:
-        """Send a message once everything up to this call is on disk, to one member or to all, and to ourselves.
+        """Send a message once all earlier writes are durable, and also deliver it to this engine.
 
-        Use it to send a promise again, too: the record that it depends on may not be on disk yet.
+        Use this for retransmissions too, because the record behind the original message may not be
+        durable yet.
         """
         self.out.append(Say(MESSAGE.encode(message), to, promise=True))
 
@@ -247,10 +293,12 @@ class PbftState:
     def keep_guard(self) -> None:
         self.out.append(KeepGuard(self.guard.record()))
 
-    # -- votes ---------------------------------------------------------------------------------------------------------
+    # -- Votes -------------------------------------------------------------------------------------
 
     def raise_high(self, certificate: Certificate) -> bool:
-        """Make this our largest certificate, if it is. Return True if so. Of two with the same (view, height), a commit one is larger."""
+        """Replace `high` if `certificate` ranks higher, and return whether it did. At equal (view,
+        height), a commit certificate outranks a prepared one.
+        """
         high = self.high
         if high is not None and (certificate.rank, certificate.commits) <= (
             high.rank,
@@ -263,7 +311,9 @@ class PbftState:
     def quorum_certificate(
         self, phase: Phase, view: View, height: Height, link: Link
     ) -> Certificate | None:
-        """Return a certificate for this block if a quorum voted for it in this view, else None. Checks only as many signatures as it needs."""
+        """Return a certificate for the block if a quorum voted for it in `view`, or None. Only as
+        many signatures as necessary are verified.
+        """
         ballots, quorum = self.ballots.get((view, height, phase)), self.quorum
         if ballots is None or len(ballots) < quorum:
             return None
@@ -287,7 +337,9 @@ class PbftState:
         return None
 
     def _parent_of(self, votes: list[Vote], link: Link) -> Link:
-        """Return the parent of a block: as the block says if we have it, else as most votes say."""
+        """Return the hash of a block's parent, taken from the block if we have it and otherwise
+        from the most common value in the votes.
+        """
         block = self.blocks.get(link)
         if block is not None:
             return block.parent_link
@@ -295,7 +347,9 @@ class PbftState:
         return max(sorted(set(parents)), key=parents.count)
 
     def _genuine(self, sender: NodeId, message: bytes, signature: bytes) -> bool:
-        """Return True if the sender signed this vote. Each signature is checked once."""
+        """Return True if the vote has a valid signature by `sender`. Successful checks are
+        cached.
+        """
         said = sender, message, signature
         if sender == self.setup.me or said in self.genuine:
             return True
@@ -305,10 +359,12 @@ class PbftState:
         self.genuine.add(said)
         return True
 
-    # -- housekeeping --------------------------------------------------------------------------------------------------
+    # -- Cleanup -----------------------------------------------------------------------------------
 
     def begin_view(self, view: View, active: bool) -> None:
-        """Go to another view, and forget what belonged to the last one. Blocks stay, since the new view may begin on one of them."""
+        """Switch to `view` and discard the previous view's state. Blocks are kept, because the new
+        view may build on one of them.
+        """
         self.view, self.leader, self.active = view, self.leader_of(view), active
         self.tip = self.head = None
         self.making = self.judging = None
@@ -319,8 +375,8 @@ class PbftState:
         self.refused.clear()
         self.disagreements.clear()
         self.last = self.guard.last_prepared(view)
-        self.may_lead = self.last is None  # else we were in this view before a restart
-        # COMMIT votes of earlier views may still complete a certificate, which is as good as any other.
+        self.may_lead = self.last is None  # otherwise we were in this view before a restart
+        # COMMIT votes from earlier views can still complete a valid certificate.
         self.ballots = {
             key: votes
             for key, votes in self.ballots.items()
@@ -330,7 +386,9 @@ class PbftState:
         self.stash = {ahead: kept for ahead, kept in self.stash.items() if ahead >= view}
 
     def forget_below(self, height: Height) -> None:
-        """Forget everything below `height`, the last final one. Its own block may be voted for again in a later view."""
+        """Discard state below `height`, the last final height. The block at `height` is kept,
+        because it may be voted on again in a later view.
+        """
         self.blocks = {link: block for link, block in self.blocks.items() if block.height >= height}
         self.ballots = {key: votes for key, votes in self.ballots.items() if key[1] >= height}
         for table in (self.proposals, self.own_prepares, self.proposal_signatures):

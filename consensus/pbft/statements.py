@@ -1,7 +1,9 @@
-"""Keeps the highest statement of each kind that each other member signed. If a member's machine is set back to an old copy, it learns
-from these what its key has signed since (`accountability.rollback_check`).
+"""Tracks the highest statement of each kind that each other validator has signed, to answer
+rollback checks.
 
-They are kept in memory. After a restart, only those are left that stand in the member's certificates and in its NEW-VIEW message.
+A validator that was restored from an old backup learns from these statements what its key has
+signed since (`consensus.accountability.rollback_check`). They are kept only in memory. After a
+restart, only the statements in our certificates and our NEW-VIEW message remain.
 """
 
 from tallystick.consensus.accountability import rollback_check
@@ -21,17 +23,19 @@ from tallystick.network.wire.ids import Height, Link, NodeId, View
 NO_HEIGHT = Height(0)
 
 
-# -- answering ---------------------------------------------------------------------------------------------------------
+# -- Replying --------------------------------------------------------------------------------------
 
 
 def on_ask(state: PbftState, sender: NodeId, asked: AskSigned, now_ms: int) -> None:
-    """Tell a member what we hold of its key's statements."""
+    """Reply to a validator's rollback check with the statements that we have seen from its key."""
     if sender != state.setup.me and state.may_check(sender, now_ms):
         rollback_check.answer(state, sender, asked, held(state, sender))
 
 
 def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
-    """Return the signer's highest genuine statement of each kind: sent to us, or found in our certificates and the NEW-VIEW message."""
+    """Return the highest validly signed statement of each kind from `signer`, whether received
+    directly or found in our certificates or NEW-VIEW message.
+    """
     known = [_statement(each) for each in state.heard_of.get(signer, {}).values()]
     known += voted_in((state.high, state.final_certificate), signer)
     if state.new_view is not None:
@@ -43,14 +47,15 @@ def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
     return tuple(highest.values())
 
 
-# -- keeping -----------------------------------------------------------------------------------------------------------
+# -- Recording -------------------------------------------------------------------------------------
 
 
 def voted(state: PbftState, sender: NodeId, vote: Vote) -> None:
-    """Keep a vote if it is the sender's highest of this kind.
+    """Record a vote if it is the sender's highest of its kind.
 
-    Its signature is not checked before somebody asks, since every vote comes here. A member that sends us forged votes of its own only
-    hides its genuine ones, and `held` leaves them out.
+    Every vote passes through here, so the signature is verified only when a rollback check asks for
+    it. A validator that sends invalid votes only hides its own valid ones, and `held` filters the
+    invalid ones out.
     """
     kind, heard = kind_of(vote.phase), state.heard_of[sender]
     known = heard.get(kind)
@@ -59,21 +64,21 @@ def voted(state: PbftState, sender: NodeId, vote: Vote) -> None:
 
 
 def proposed(state: PbftState, sender: NodeId, proposal: Proposal, block: Block) -> None:
-    """Keep a leader's proposal if it is its highest."""
+    """Record a proposal if it is the highest that we have seen from this leader."""
     if _news(state, sender, Kind.PROPOSAL, proposal.view, block.height):
         said = about_block(block.link, block.parent_link, proposal.signature)
         _keep(state, sender, Kind.PROPOSAL, proposal.view, block.height, said)
 
 
 def left(state: PbftState, change: ViewChange) -> None:
-    """Keep a view change if it is the signer's highest."""
+    """Record a view change if it is the highest that we have seen from its signer."""
     if _news(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
         said = _change(change).said
         _keep(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT, said)
 
 
 def opened(state: PbftState, new_view: NewView) -> None:
-    """Keep a NEW-VIEW message if it is the leader's highest."""
+    """Record a NEW-VIEW message if it is the highest that we have seen from its leader."""
     leader = state.leader_of(new_view.view)
     if _news(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
         said = about_changes(changes_digest(new_view.changes), new_view.signature)
@@ -81,7 +86,9 @@ def opened(state: PbftState, new_view: NewView) -> None:
 
 
 def _news(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
-    """Return True if this is above what we hold of another member."""
+    """Return True if the statement is from another validator and is higher than the one on
+    record.
+    """
     known = state.heard_of[signer].get(kind)
     above = known is None or (view, height) > (known.view, known.height)
     return above and signer != state.setup.me

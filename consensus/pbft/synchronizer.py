@@ -1,10 +1,16 @@
-"""Decides when to leave a view, because a final block takes too long.
+"""The PBFT view timer, which decides when to start a view change because no block has become final.
 
-The wait begins anew with every final block, and doubles with each view that brought none, up to a cap. It is never shorter than four
-of the usual intervals between final blocks, so load alone ends no view. In an idle network an empty block is due every `idle_block_ms`,
-so a leader that has failed is always noticed. If a tick comes late, this process was paused, not the leader: it waits half as long once
-more. If the connection to the leader broke, a third of the shortest wait is enough.
-Not here: what happens when a view is left, and following others who have left it (`view_change`).
+The timer restarts with every final block, and the timeout doubles after each failed view, up to a
+maximum. It is never shorter than four average block intervals, so load alone does not cause view
+changes. An idle network produces an empty block every `idle_block_ms`, so a failed leader is always
+detected.
+
+A late tick means that this process was paused and not that the leader failed, so the timer is
+extended once by half the timeout. If the connection to the leader is lost, the timeout drops to a
+third of the base timeout.
+
+`consensus.pbft.view_change` performs the view change, and joins view changes that other validators
+started.
 """
 
 from dataclasses import dataclass
@@ -23,9 +29,9 @@ class Synchronizer:
 
     timing: Timing
     failed: int = 0
-    """Views in a row that brought no final block."""
+    """Number of consecutive views that produced no final block."""
     _interval_ms: int = 0
-    """The usual time between two final blocks while transactions wait."""
+    """Moving average of the interval between final blocks while transactions are pending."""
     _since_ms: int = 0
     _due_from_ms: int | None = None
     _owed_ms: int = 0
@@ -33,7 +39,9 @@ class Synchronizer:
     _forgiven: bool = False
     _suspect_until_ms: int | None = None
     _leader_gone: bool = False
-    """The connection to the leader broke. Its last blocks may still become final, but no new ones will come."""
+    """True if the connection to the leader was lost. Its last blocks may still become final, but no
+    new ones will arrive.
+    """
 
     @property
     def timeout_ms(self) -> int:
@@ -46,19 +54,24 @@ class Synchronizer:
 
     @property
     def due_from_ms(self) -> int:
-        """The time from which on a final block is due. It does not change with the view, and may be in the future."""
+        """The time at which the next final block is due. It is unaffected by view changes and may
+        be in the future.
+        """
         return self._due_from_ms if self._due_from_ms is not None else self._since_ms
 
     @property
     def resend_ms(self) -> int:
-        """How long to wait before messages are sent again."""
+        """The retransmission interval."""
         return max(RESEND_MS_MIN, self.timing.view_timeout_ms // 2)
 
     def progress(self, now_ms: int, work: bool) -> None:
-        """Begin a new wait after a final block. `work`: transactions wait to be ordered."""
+        """Restart the timer after a block becomes final. `work` is True if transactions are
+        pending.
+        """
         self.failed = 0
         if not self._owed_ms:
-            # Smoothed over about eight blocks, and only while there was work: idle intervals say nothing.
+            # Average over about eight blocks. Idle intervals are skipped, because they say nothing
+            # about load.
             self._interval_ms += (
                 min(now_ms - self._since_ms, INTERVAL_MS_MAX) - self._interval_ms
             ) // 8
@@ -67,7 +80,9 @@ class Synchronizer:
         self._wait(now_ms, owed_ms)
 
     def owes(self, work: bool, now_ms: int) -> None:
-        """Note whether transactions wait. If so, a block is due now; if not, only after the idle time."""
+        """Record whether transactions are pending. If so, a block is due now; otherwise it is due
+        after the idle interval.
+        """
         if work and self._owed_ms and now_ms < self._since_ms + self._owed_ms:
             self._due_from_ms = now_ms
             self._wait(now_ms, 0)
@@ -75,39 +90,45 @@ class Synchronizer:
             self._owed_ms = self.timing.idle_block_ms
 
     def entered(self, now_ms: int) -> None:
-        """Begin a new wait in a new view. Its first block is due at once."""
+        """Restart the timer on entering a new view, whose first block is due immediately."""
         self._opened, self._leader_gone = True, False
         self._wait(now_ms, 0)
 
     def reconnected(self, now_ms: int) -> None:
-        """Begin a new wait when a quorum is connected again."""
+        """Restart the timer when a quorum is connected again."""
         if self._opened:
             self._wait(now_ms, 0)
 
     def left(self, now_ms: int) -> None:
-        """Stop the timer after leaving a view, until a quorum has left it, too. Going further alone would help nobody."""
+        """Stop the timer after leaving a view, until a quorum has also left it. Advancing further
+        alone would not help.
+        """
         self._opened = False
         self._wait(now_ms, 0)
 
     def quorum_left(self, now_ms: int) -> None:
-        """Begin a new wait once a quorum has left the view: now the next leader must begin the new one."""
+        """Restart the timer once a quorum has left the view, because the next leader must now start
+        the new one.
+        """
         if not self._opened:
             self._opened = True
             self._wait(now_ms, 0)
 
     def suspect(self, now_ms: int) -> None:
-        """Shorten the wait, because our connection to the leader broke."""
+        """Shorten the timeout because the connection to the leader was lost."""
         self._leader_gone = True
         if not self.failed:
             self._suspect_until_ms = now_ms + self.timing.view_timeout_ms // 3
 
     def leader_back(self) -> None:
-        """Go back to the usual wait from the next block on: the leader is connected again."""
+        """Restore the normal timeout, starting with the next block, because the leader has
+        reconnected.
+        """
         self._leader_gone = False
 
     @property
     def deadline_ms(self) -> int | None:
-        """When to leave the view; None while the timer is stopped."""
+        """The time at which the view times out, or None while the timer is stopped."""
         if not self._opened:
             return None
         wait_until_ms = self._since_ms + self._owed_ms + self.timeout_ms
@@ -116,7 +137,9 @@ class Synchronizer:
         return wait_until_ms
 
     def expired(self, now_ms: int) -> bool:
-        """Return True if it is time to leave the view. If the tick came so late that this process must have been paused, wait once more."""
+        """Return True if the view has timed out. If the tick is so late that this process must have
+        been paused, extend the timer once instead.
+        """
         deadline_ms = self.deadline_ms
         if deadline_ms is None or now_ms < deadline_ms:
             return False
@@ -127,7 +150,7 @@ class Synchronizer:
         return True
 
     def _wait(self, now_ms: int, owed_ms: int) -> None:
-        """Begin a new wait for a block that is due in `owed_ms`."""
+        """Restart the timer for a block that is due in `owed_ms`."""
         if self._due_from_ms is None:
             self._due_from_ms = now_ms
         self._since_ms, self._owed_ms = now_ms, owed_ms

@@ -1,10 +1,13 @@
-"""How members leave a view and begin the next one with another leader (Castro and Liskov 1999, section 4.4).
+"""PBFT's view change protocol, which replaces the leader (Castro and Liskov 1999, section 4.4).
 
-A member that leaves a view sends its largest certificate in a VIEW-CHANGE message. The next leader collects a quorum of them and shows
-them in a NEW-VIEW message. The largest certificate among them, by (view, height), names the view's tip: the block that the leader
-proposes first and that all later blocks of the view stand on. Every block that may be final is the tip or one of its ancestors.
-Not here: when to leave a view (`synchronizer`), what is proposed after the tip (`ordering`). `DIVERGENCE.md` lists the differences from
-the paper.
+A validator that leaves a view sends its highest certificate in a VIEW-CHANGE message. The next
+leader collects a quorum of these and broadcasts them in a NEW-VIEW message. The highest certificate
+among them, by (view, height), identifies the view's tip: the block that the leader proposes first
+and that all later blocks in the view build on. Any block that may be final is the tip or one of its
+ancestors.
+
+`consensus.pbft.synchronizer` decides when to leave a view, and `consensus.pbft.ordering` handles
+proposals after the tip. `DIVERGENCE.md` lists the differences from the paper.
 """
 
 from collections.abc import Iterable
@@ -34,16 +37,21 @@ from tallystick.network.wire.signing import new_view_message, view_change_messag
 
 
 def tip_of(changes: Iterable[ViewChange]) -> Certificate | None:
-    """Return the largest certificate by (view, height); of two equal ones, a commit certificate. None if nobody shows one."""
+    """Return the highest certificate in `changes` by (view, height), preferring a commit
+    certificate on a tie. Return None if there is none.
+    """
     shown = [change.certificate for change in changes if change.certificate is not None]
     return max(shown, key=lambda certificate: (certificate.rank, certificate.commits), default=None)
 
 
-# -- leaving -----------------------------------------------------------------------------------------------------------
+# -- Leaving a view --------------------------------------------------------------------------------
 
 
 def leave(state: PbftState, view: View, now_ms: int) -> None:
-    """Leave all views below `view` and send our largest certificate. If that is from `view` or later, go to the view after it."""
+    """Start a view change to `view` and broadcast our highest certificate.
+
+    If that certificate is from `view` or later, change to the view after the certificate's instead.
+    """
     if state.high is not None:
         view = View(max(view, state.high.view + 1))
     if not state.may_sign or view <= state.view:
@@ -64,9 +72,10 @@ def leave(state: PbftState, view: View, now_ms: int) -> None:
 
 
 def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
-    """Hand leadership to the next member: leave our own view, and the others follow at once.
+    """Transfer leadership by leaving our own view, which makes the other validators follow
+    immediately.
 
-    Members lead in turn, so `to` must be the next one, or None.
+    Leadership rotates in a fixed order, so `to` must be the next leader or None.
     """
     following = View(state.view + 1)
     if not state.may_sign or not state.active or state.leader != state.setup.me:
@@ -78,7 +87,7 @@ def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
 
 
 def signed_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
-    """Return our signed view change for `view`."""
+    """Return our signed VIEW-CHANGE message for `view`."""
     message = _change_bytes(state, view, certificate)
     return ViewChange(state.setup.epoch, view, state.setup.me, certificate, state.sign(message))
 
@@ -92,11 +101,13 @@ def _change_bytes(state: PbftState, view: View, certificate: Certificate | None)
     return view_change_message(setup.chain, setup.lane, setup.epoch, view, *shown)
 
 
-# -- hearing that others left ------------------------------------------------------------------------------------------
+# -- Receiving view changes ------------------------------------------------------------------------
 
 
 def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms: int) -> None:
-    """Keep each member's highest view change. Follow the others if f+1 have left our view, and begin the new view if we lead it."""
+    """Record a validator's view change if it is its highest. Join the view change if f+1 validators
+    have left our view, and start the new view if we are its leader.
+    """
     if change.signer != sender or change.epoch != state.setup.epoch:
         return None
     statements.left(state, change)
@@ -124,7 +135,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
 
 
 def _genuine(state: PbftState, change: ViewChange) -> bool:
-    """Return True if the signature and the certificate of a view change are genuine."""
+    """Return True if both the signature and the certificate of a view change are valid."""
     setup = state.setup
     key = setup.vote_keys.get(change.signer)
     if key is None:
@@ -140,7 +151,7 @@ def _genuine(state: PbftState, change: ViewChange) -> bool:
 
 
 def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
-    """Return True if a quorum of this epoch's members signed the certificate."""
+    """Return True if a quorum of this epoch's validators signed the certificate."""
     if certificate == state.high or certificate == state.final_certificate:
         return True
     setup = state.setup
@@ -162,7 +173,9 @@ def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
 
 
 def _follow(state: PbftState, now_ms: int) -> None:
-    """Once f+1 members are in higher views, go to the lowest view that f+1 of them have reached: one of them is honest (section 4.5.2)."""
+    """If f+1 validators are in later views, move to the latest view that f+1 have reached, since at
+    least one of them is honest (section 4.5.2).
+    """
     ahead = sorted(
         (change.view for change in state.changes.values() if change.view > state.view), reverse=True
     )
@@ -171,17 +184,22 @@ def _follow(state: PbftState, now_ms: int) -> None:
 
 
 def _follow_its_leader(state: PbftState, change: ViewChange, now_ms: int) -> None:
-    """If our leader has left its own view for the next one, leave it, too: it will propose nothing more. In this way a leader can end only
-    its own view."""
+    """Join the view change if the current leader has left its own view for the next one, because it
+    will propose no more blocks.
+
+    A leader can end only its own view in this way.
+    """
     gave_up = change.signer == state.leader and change.view == state.view + 1
     if gave_up and state.active and state.reaches_quorum:
         leave(state, change.view, now_ms)
 
 
 def _open(state: PbftState, now_ms: int) -> None:
-    """Once a quorum has left for this view, begin it if we lead it; if not, give its leader time to do so.
+    """Once a quorum has requested this view, start it if we are its leader, or otherwise start the
+    timer for its leader.
 
-    Members that are in a later view already count for that time, too: they will not come back, so the wait must end.
+    Validators that are already in a later view count toward starting the timer. They will not
+    return, so the wait must be bounded.
     """
     if state.active or not state.may_sign:
         return None
@@ -206,11 +224,13 @@ def _open(state: PbftState, now_ms: int) -> None:
     return None
 
 
-# -- entering ----------------------------------------------------------------------------------------------------------
+# -- Entering a view -------------------------------------------------------------------------------
 
 
 def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int) -> None:
-    """Enter the view if its leader shows a quorum of genuine view changes. The message may come from any member."""
+    """Enter a new view if its NEW-VIEW message contains a quorum of valid view changes. Any
+    validator may relay the message.
+    """
     view = new_view.view
     if new_view.epoch != state.setup.epoch or view < state.view or state.halted:
         return None
@@ -225,7 +245,9 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
 
 
 def _justified(state: PbftState, new_view: NewView) -> bool:
-    """Return True if the view's leader signed the message, and a quorum's view changes in it are genuine (section 4.4)."""
+    """Return True if the view's leader signed the NEW-VIEW message and it contains a quorum of
+    valid view changes (section 4.4).
+    """
     setup = state.setup
     signers = [change.signer for change in new_view.changes]
     if signers != sorted(set(signers)) or len(signers) < state.quorum:
@@ -247,7 +269,7 @@ def _justified(state: PbftState, new_view: NewView) -> bool:
 
 
 def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
-    """Begin the view on its tip, and take the proposals for it that came early."""
+    """Activate the new view at its tip and process any proposals that were buffered for it."""
     view, tip = new_view.view, tip_of(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
@@ -274,18 +296,24 @@ def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
 
 
 def peers_were_asked(state: PbftState, now_ms: int) -> None:
-    """Go on after `rollback_check`: from now on we may sign. View changes that came meanwhile count now, and waits begin anew."""
+    """Resume after the rollback check completes: restart the timer and act on the view changes that
+    arrived in the meantime.
+    """
     state.synchronizer.reconnected(now_ms)
     _follow(state, now_ms)
     _open(state, now_ms)
     ask_for_tip(state)
 
 
-# -- telling where we stand --------------------------------------------------------------------------------------------
+# -- Status exchange and retransmission ------------------------------------------------------------
 
 
 def tell_standing(state: PbftState, to: NodeId | None = None) -> None:
-    """Tell one member, or all, which view and height we are at; those who are ahead help. Between views, send our view change again, too."""
+    """Send our view and height to one validator or to all, so that those who are ahead can help us
+    catch up.
+
+    During a view change, also resend our VIEW-CHANGE message.
+    """
     setup = state.setup
     state.say(Standing(setup.epoch, state.view, state.active, state.final_height), to)
     if not state.active and state.change is not None:
@@ -294,7 +322,9 @@ def tell_standing(state: PbftState, to: NodeId | None = None) -> None:
 
 
 def on_standing(state: PbftState, sender: NodeId, standing: Standing, now_ms: int) -> None:
-    """If we are ahead of the sender, send what it lacks: a certificate, the NEW-VIEW message, or our own votes again."""
+    """If the sender of a status report is behind us, send what it is missing: a certificate, the
+    NEW-VIEW message or our votes.
+    """
     if standing.epoch != state.setup.epoch or not state.may_help(sender, now_ms):
         return
     if standing.height < state.final_height and state.final_certificate is not None:
@@ -309,7 +339,7 @@ def on_standing(state: PbftState, sender: NodeId, standing: Standing, now_ms: in
 
 
 def _repeat(state: PbftState, to: NodeId) -> None:
-    """Send a member our proposals and votes for blocks that are not final yet. They are the same as before."""
+    """Retransmit our proposals and votes for non-final blocks, unchanged, to one validator."""
     me = state.setup.me
     if state.leads:
         for height in sorted(state.proposals):

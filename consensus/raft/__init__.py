@@ -1,8 +1,12 @@
-"""Raft over linked blocks: an engine that works while fewer than half of the members are down, and none of them lies.
+"""A Raft engine over hash-linked blocks. It tolerates crashes of fewer than half of the validators,
+but no malicious behavior.
 
-`Raft` is the engine. To read the package, take `messages`, `log`, `state`, `elections`, `replication`, `following`, `countersigning`,
-`operations` and `core`, in this order; `quorums` and `membership` do the arithmetic. `DIVERGENCE.md` lists every difference from
-Ongaro's thesis, whose sections the modules name.
+`Raft` is the entry point. A good reading order is `consensus.raft.messages`, `consensus.raft.log`,
+`consensus.raft.state`, `consensus.raft.elections`, `consensus.raft.replication`,
+`consensus.raft.following`, `consensus.raft.countersigning`, `consensus.raft.operations` and
+`consensus.raft.core`. Quorum arithmetic is in `consensus.raft.quorums` and
+`consensus.raft.membership`. Section numbers refer to Ongaro's thesis, and `DIVERGENCE.md` lists
+every difference from it.
 """
 
 from tallystick.consensus.raft.core import Raft

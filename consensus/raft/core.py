@@ -1,8 +1,10 @@
-"""The engine itself: hands each event to the rule that handles it. The rules are in `elections`, `replication`, `following`,
-`countersigning` and `operations`.
+"""The Raft engine's entry point, which dispatches each event to its handler.
 
-After every event the engine commits and countersigns what it can, makes certificates, asks for the next block to be judged, proposes a
-block if one is due, and sends the others what they lack. On a tick it also looks whether a wait is over.
+The protocol rules are in `consensus.raft.elections`, `consensus.raft.replication`,
+`consensus.raft.following`, `consensus.raft.countersigning` and `consensus.raft.operations`. After
+each event the engine commits and countersigns what it can, forms certificates, requests validation
+of the next block, proposes a block if one is due, and replicates missing entries. On a tick it also
+checks its timers.
 """
 
 from collections.abc import Iterator
@@ -65,14 +67,16 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import NodeId
 
 _ASKS_PROMISES = (Append, AskVote, StandNow)
-"""These are answered with a promise, so they wait until `rollback_check` is done. Only the last one is kept; the others are sent again."""
+"""Messages whose replies depend on durable state, and which are therefore deferred until the
+rollback check completes. Only the latest is kept; the senders retransmit the others.
+"""
 
 _WITHOUT_TERM = (Decided, GiveIndex, AskSigned, ShowSigned)
-"""These messages have no term."""
+"""Messages that carry no term."""
 
 
 class Raft:
-    """One member's engine for one epoch of one lane."""
+    """One validator's Raft engine for one epoch of one lane."""
 
     def __init__(
         self,
@@ -83,15 +87,16 @@ class Raft:
         now_ms: int,
         tuning: Tuning = PRODUCTION,
     ) -> None:
-        """Go on from what is on disk. Raises `OperationalError` if a block of the log is missing there.
+        """Restore the engine from its persisted state.
 
-        `jitter`: random numbers for the election clock.
+        `jitter` supplies random numbers for the election timer. Raises `OperationalError` if a
+        block in the log is missing from disk.
         """
         record = RECORD.decode(restored.record) if restored.record is not None else None
         if restored.final is not None and restored.final.epoch != setup.epoch:
             restored = replace(
                 restored, final=None
-            )  # it closed the epoch before: of another engine's terms
+            )  # from the previous epoch, whose terms are unrelated
         guard = Guard(setup.epoch, restored.guard)
         state = RaftState(
             setup,
@@ -109,7 +114,8 @@ class Raft:
             commit=restored.final_height,
             verified=restored.final_height,
         )
-        # Record and guard are written together. If the record is older all the same, the guard's floor is our term.
+        # The record and the guard are written together. If the record is nevertheless older, use
+        # the guard's floor as our term.
         if record is not None and record.term >= guard.floor:
             state.term, state.voted_for = record.term, record.voted_for
         if record is not None and record.final_height > restored.final_height:
@@ -120,10 +126,10 @@ class Raft:
         state.last_final_ms = state.work_since_ms = now_ms
         self._state = state
 
-    # -- events --------------------------------------------------------------------------------------------------------
+    # -- Events ------------------------------------------------------------------------------------
 
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
-        """Take one event. Return what the owner must do about it, in this order."""
+        """Process one event and return the effects that the replica must perform, in order."""
         state = self._state
         state.out = []
         if not state.halted:
@@ -135,7 +141,7 @@ class Raft:
         return state.out
 
     def _settle(self, now_ms: int) -> None:
-        """Do everything that may have become possible."""
+        """Run every protocol step that the last event may have enabled."""
         state = self._state
         if state.halted:
             return
@@ -179,7 +185,7 @@ class Raft:
             case Unfair(term, _, cannot=True):
                 operations.take_over(state, term, now_ms)
             case Unfair() | Tick():
-                pass  # members crash but do not lie, so no leader leaves out transactions on purpose
+                pass  # Raft assumes crash faults only, so leaders do not censor
             case _:
                 assert_never(event)
 
@@ -199,7 +205,7 @@ class Raft:
         if not state.may_promise and isinstance(said, _ASKS_PROMISES):
             state.put_off = Heard(sender, message)
             if state.lacks is not None:
-                state.out.append(EpochAhead(sender))  # it may have the blocks that we lack
+                state.out.append(EpochAhead(sender))  # it may have the blocks that we are missing
             return None
         term = 0 if isinstance(said, _WITHOUT_TERM) else said.term
         if term > state.term + TERMS_AHEAD_MAX:
@@ -239,7 +245,7 @@ class Raft:
         return None
 
     def _caught_up(self, event: CaughtUp, now_ms: int) -> None:
-        """Let the log begin after the blocks that the owner has fetched."""
+        """Restart the log after the final blocks that the replica has fetched."""
         state, certificate = self._state, event.certificate
         if certificate.view > state.term:
             elections.adopt(state, certificate.view, now_ms)
@@ -250,7 +256,9 @@ class Raft:
             self._regain(state.lacks, certificate, now_ms)
 
     def _regain(self, found: Restored, certificate: Certificate, now_ms: int) -> None:
-        """Take up our old log again once the ledger has all blocks that our own record calls final. From then on we may promise."""
+        """Restore the persisted log once the ledger has every block that the engine's record marks
+        as final. The node may then vote and acknowledge again.
+        """
         state = self._state
         record = None if found.record is None else RECORD.decode(found.record)
         if record is None or certificate.height >= record.final_height:
@@ -260,7 +268,9 @@ class Raft:
             self._hear_put_off(now_ms)
 
     def _hear_put_off(self, now_ms: int) -> None:
-        """Handle the last message that had to wait until we may promise. If we still may not, it waits again."""
+        """Process the message that was deferred while we could not vote or acknowledge. It is
+        deferred again if we still cannot.
+        """
         heard, self._state.put_off = self._state.put_off, None
         if heard is not None:
             self._hear_message(heard.sender, heard.message, now_ms)
@@ -276,7 +286,7 @@ class Raft:
         if state.leads and peer in state.progress:
             replication.probe(state, peer, now_ms)
 
-    # -- time ----------------------------------------------------------------------------------------------------------
+    # -- Timers ------------------------------------------------------------------------------------
 
     def _time(self, now_ms: int) -> None:
         state = self._state
@@ -292,7 +302,7 @@ class Raft:
 
     @property
     def deadline_ms(self) -> int:
-        """When the next `Tick` is due."""
+        """The time at which the next `Tick` is due."""
         state = self._state
         if not state.leads:
             waits = state.clock.deadline_ms

@@ -1,10 +1,13 @@
-"""Makes blocks final: members countersign committed blocks, and a majority of countersignatures is a certificate.
+"""Finality for Raft: validators countersign committed blocks, and a majority of countersignatures
+forms a certificate.
 
-A member signs a block only once it is committed, executed and on disk. Signed earlier, the next leader could still replace it. Only
-entries of the current term are signed; earlier ones become final through a later one that stands on them. So a certificate's view is
-always the term of its entry.
-The highest countersignature of each other member is kept, in case its machine is set back (`accountability.rollback_check`).
-Not here: when an entry is committed (`replication`, `following`).
+A validator signs a block only after it is committed, executed and durable, because until then a
+later leader could replace it. Only entries of the current term are signed, and earlier entries
+become final through a descendant. A certificate's view is therefore always the term of its entry.
+
+The highest countersignature from each other validator is kept to answer rollback checks
+(`consensus.accountability.rollback_check`). `consensus.raft.replication` and
+`consensus.raft.following` decide when an entry is committed.
 """
 
 from tallystick.consensus.accountability import rollback_check
@@ -28,19 +31,20 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 from tallystick.network.wire.signing import Phase, vote_message
 
-# -- signing -----------------------------------------------------------------------------------------------------------
+# -- Signing ---------------------------------------------------------------------------------------
 
 
 def sign(state: RaftState, now_ms: int) -> None:
-    """Countersign all committed entries of this term that we have not signed yet."""
+    """Countersign every committed entry of the current term that we have not signed yet."""
     for height in range(state.final_height + 1, state.commit + 1):
         entry = state.log.entry(height)
         if entry is None or entry.block.link not in state.executed:
-            return  # nothing above it may be signed before it is executed here
+            return  # it must be executed here before any later entry is signed
         if entry.term == state.term and _unsigned(state, entry):
             _countersign(state, entry)
             if not state.leads:
-                state.beat_at_ms = now_ms + state.clock.heartbeat_ms  # `repeat` sends it again then
+                # `repeat` resends it at that time
+                state.beat_at_ms = now_ms + state.clock.heartbeat_ms
 
 
 def _unsigned(state: RaftState, entry: Entry) -> bool:
@@ -49,7 +53,9 @@ def _unsigned(state: RaftState, entry: Entry) -> bool:
 
 
 def _countersign(state: RaftState, entry: Entry) -> None:
-    """Sign one entry, if the guard allows it; the signature is sent once the guard's record is on disk."""
+    """Countersign one entry if the double-sign guard allows it, and send the signature once the
+    guard's record is durable.
+    """
     block = entry.block
     if not state.guard.may_commit(entry.term, block.height, block.link):
         return state.note("guard-refused", kind="countersign", height=block.height)
@@ -66,7 +72,7 @@ def _countersign(state: RaftState, entry: Entry) -> None:
 
 
 def repeat(state: RaftState) -> None:
-    """Send our countersignatures for blocks that are not final again, since they may have got lost."""
+    """Retransmit our countersignatures for non-final blocks, in case they were lost."""
     for height in sorted(state.signed):
         state.promise(state.signed[height])
 
@@ -80,11 +86,13 @@ def _signed_bytes(
     )
 
 
-# -- counting ----------------------------------------------------------------------------------------------------------
+# -- Counting --------------------------------------------------------------------------------------
 
 
 def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature) -> None:
-    """Keep a member's countersignature. It is checked when a certificate is made of it."""
+    """Record a validator's countersignature. It is verified only when it is used in a
+    certificate.
+    """
     known = state.heard_of.get(sender)
     if known is None or (vote.term, vote.height) > (known.term, known.height):
         state.heard_of[sender] = vote
@@ -99,7 +107,7 @@ def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature
 
 
 def count(state: RaftState, now_ms: int) -> None:
-    """Report the highest block that a majority has countersigned, if it is not final yet."""
+    """Finalize the highest block that a majority has countersigned, if it is not final yet."""
     for box in sorted(state.ballots, key=lambda box: box[1], reverse=True):
         if box[1] <= max(state.final_height, state.behind):
             return None
@@ -110,7 +118,9 @@ def count(state: RaftState, now_ms: int) -> None:
 
 
 def _certificate(state: RaftState, term: View, height: Height) -> Certificate | None:
-    """Return a certificate for this term and height, if a majority has signed the same block. None: not yet."""
+    """Return a certificate for this term and height, or None if no majority has signed the same
+    block yet.
+    """
     ballots = state.ballots[term, height]
     if len(ballots) < state.majority:
         return None
@@ -149,7 +159,9 @@ def _genuine(state: RaftState, sender: NodeId, message: bytes, signature: bytes)
 
 
 def genuine_certificate(state: RaftState, certificate: Certificate) -> bool:
-    """Return True if a majority of this epoch's members signed this commit certificate."""
+    """Return True if this is a commit certificate signed by a majority of this epoch's
+    validators.
+    """
     setup = state.setup
     if certificate.epoch != setup.epoch or not certificate.commits:
         return False
@@ -161,17 +173,21 @@ def genuine_certificate(state: RaftState, certificate: Certificate) -> bool:
     return True
 
 
-# -- for a member that was set back ------------------------------------------------------------------------------------
+# -- Rollback check --------------------------------------------------------------------------------
 
 
 def on_ask_signed(state: RaftState, sender: NodeId, asked: AskSigned) -> None:
-    """Tell a member what its key has signed, as far as we know."""
+    """Reply to a validator's rollback check with the highest countersignature that we have seen
+    from its key.
+    """
     if sender != state.me:
         rollback_check.answer(state, sender, asked, held(state, sender))
 
 
 def held(state: RaftState, signer: NodeId) -> tuple[Statement, ...]:
-    """Return the signer's highest countersignature: sent to us, or found in our last certificate. Raft's members sign nothing else."""
+    """Return the highest countersignature from `signer`, whether received directly or found in our
+    last certificate. Raft validators sign no other statements.
+    """
     known = voted_in((state.final_certificate,), signer)
     heard = state.heard_of.get(signer)
     if heard is not None:
@@ -180,11 +196,13 @@ def held(state: RaftState, signer: NodeId) -> tuple[Statement, ...]:
     return tuple(sorted(known, key=lambda each: (each.view, each.height))[-1:])
 
 
-# -- final -------------------------------------------------------------------------------------------------------------
+# -- Finalization ----------------------------------------------------------------------------------
 
 
 def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> None:
-    """Report the block and its ancestors as final. If we have not executed all of them, ask the owner to fetch them instead."""
+    """Finalize the certified block and its ancestors. If we have not executed all of them, ask the
+    replica to fetch them instead.
+    """
     if certificate.height <= state.final_height:
         return
     path: list[Entry] = []
@@ -204,7 +222,9 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
 
 
 def became_final(state: RaftState, certificate: Certificate, now_ms: int) -> None:
-    """Remember the new last final block, and shorten the log. Called after countersignatures and after catching up."""
+    """Record a new last final block and compact the log. Called after a majority countersigns and
+    after catching up.
+    """
     height = certificate.height
     state.log.begin_at(height, certificate.view, certificate.link)
     state.final_height, state.final_link = height, certificate.link
@@ -221,7 +241,9 @@ def became_final(state: RaftState, certificate: Certificate, now_ms: int) -> Non
 
 
 def _forget(state: RaftState, height: Height) -> None:
-    """Forget what was about final blocks. Entries that wait to be judged stay if they follow the new last final block."""
+    """Discard state for final blocks. Entries awaiting validation are kept if they extend the new
+    last final block.
+    """
     state.signed = {at: vote for at, vote in state.signed.items() if at > height}
     state.ballots = {box: votes for box, votes in state.ballots.items() if box[1] > height}
     ahead = [entry for entry in state.incoming if entry.block.height > height]
@@ -232,4 +254,4 @@ def _forget(state: RaftState, height: Height) -> None:
     state.executed &= in_log
     wanted = in_log | {entry.block.link for entry in ahead}
     if state.judging is not None and state.judging[0] not in wanted:
-        state.judging = None  # it is final without us, so the owner will not answer any more
+        state.judging = None  # finalized without us, so no validation result will arrive

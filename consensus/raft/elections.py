@@ -1,9 +1,14 @@
-"""Elects a leader (Ongaro's thesis, sections 3.4, 3.6, 4.2.3 and 9.6).
+"""Raft leader election, with pre-vote and leader stickiness (Ongaro's thesis, sections 3.4, 3.6,
+4.2.3 and 9.6).
 
-A member that hears no leader first asks whether it would win (pre-vote), and only then stands for election in a new term. Each member
-has one vote in a term, and gives it only to a candidate whose log is at least as complete as its own. While it hears a leader, it
-votes for nobody. Term and vote are on disk before any message that depends on them is sent; the guard remembers both as well.
-Not here: how long to wait (`election_clock`), what a leader does (`replication`).
+A validator that stops hearing from a leader first runs a pre-vote, and becomes a candidate in a new
+term only if it would win. Each validator has one vote per term, and grants it only to a candidate
+whose log is at least as up to date as its own. It grants no votes while it hears from a leader. The
+term and the vote are durable before any message that depends on them is sent, and the double-sign
+guard records both as well.
+
+Timeouts are in `consensus.raft.election_clock`, and the leader's duties are in
+`consensus.raft.replication`.
 """
 
 from tallystick.consensus.api import EpochAhead, ViewEntered
@@ -17,15 +22,17 @@ _VOTE = Tag(b"tallystick/raft-vote")
 
 
 def vote_statement(candidate: NodeId) -> bytes:
-    """Return 32 bytes that stand for a vote for this candidate. The guard remembers them."""
+    """Return the 32-byte digest under which the double-sign guard records a vote for
+    `candidate`.
+    """
     return _VOTE.hash(candidate.to_bytes(2, "big"))
 
 
-# -- terms -------------------------------------------------------------------------------------------------------------
+# -- Terms -----------------------------------------------------------------------------------------
 
 
 def adopt(state: RaftState, term: View, now_ms: int) -> None:
-    """Go to a later term, as a follower."""
+    """Advance to a later term and become a follower."""
     state.term, state.voted_for = term, None
     state.guard.join(term)
     state.keep = state.keep_guard = True
@@ -33,7 +40,9 @@ def adopt(state: RaftState, term: View, now_ms: int) -> None:
 
 
 def retire(state: RaftState, now_ms: int) -> None:
-    """Become a follower without a leader, and forget what belonged to the last one."""
+    """Become a follower with no known leader, and discard the state associated with the previous
+    leader.
+    """
     was_leader = state.leads
     state.role, state.leader = Role.FOLLOWER, None
     state.votes.clear()
@@ -52,18 +61,20 @@ def retire(state: RaftState, now_ms: int) -> None:
 
 
 def step_down(state: RaftState, why: str, now_ms: int) -> None:
-    """Stop leading, stay in the term, and leave the next election to the others."""
+    """Step down as leader without changing term, and let other validators campaign first."""
     state.note("gives-up", term=state.term, why=why)
     state.clock.failed += 1
     state.clock.barred_until_ms = now_ms + 2 * state.clock.span_ms
     retire(state, now_ms)
 
 
-# -- standing ----------------------------------------------------------------------------------------------------------
+# -- Campaigning -----------------------------------------------------------------------------------
 
 
 def campaign(state: RaftState, now_ms: int) -> None:
-    """Ask the others whether they would vote for us (pre-vote). This changes no term, so it does not disturb a leader that works."""
+    """Start a pre-vote by asking the other validators whether they would vote for us. No term
+    changes, so a healthy leader is not disrupted.
+    """
     state.clock.restart(now_ms)
     _ask_around(state)
     if state.barred(now_ms) or not state.may_stand:
@@ -78,9 +89,10 @@ def campaign(state: RaftState, now_ms: int) -> None:
 
 
 def _ask_around(state: RaftState) -> None:
-    """If nobody answers our pre-vote, or we may not hold one, ask the next peer for final blocks.
+    """Request final blocks from the next peer if our pre-votes get no reply or we cannot campaign.
 
-    Our epoch may be over. Then its leader talks only to the members of the next one.
+    Our epoch may have ended, in which case the leader communicates only with the next epoch's
+    validators.
     """
     peers = sorted(state.connected & set(state.setup.vote_keys))
     unheard = set(state.votes) <= {state.me}
@@ -90,7 +102,9 @@ def _ask_around(state: RaftState) -> None:
 
 
 def stand(state: RaftState, now_ms: int, transfer: bool = False) -> None:
-    """Go to the next term and ask for votes. Our own vote counts once it is on disk, like everybody else's."""
+    """Start an election in the next term. Like any other vote, our own counts only once it is
+    durable.
+    """
     term = View(state.term + 1)
     if not state.guard.may_change_view(term, vote_statement(state.me)):
         state.note("guard-refused", kind="vote", term=term)
@@ -114,11 +128,13 @@ def _ask(state: RaftState, term: View, trial: bool, transfer: bool = False) -> A
     )
 
 
-# -- voting ------------------------------------------------------------------------------------------------------------
+# -- Voting ----------------------------------------------------------------------------------------
 
 
 def on_ask_vote(state: RaftState, sender: NodeId, ask: AskVote, now_ms: int) -> None:
-    """Answer a candidate, unless we hear a leader."""
+    """Handle a `RequestVote` message. The request is ignored while we hear from a leader, unless it
+    is part of a leadership transfer.
+    """
     if ask.epoch != state.setup.epoch:
         return
     if sender == state.me:
@@ -129,7 +145,8 @@ def on_ask_vote(state: RaftState, sender: NodeId, ask: AskVote, now_ms: int) -> 
     if ask.final_height < state.final_height and state.final_certificate is not None:
         state.say(Decided(state.final_certificate), sender)
     if not ask.transfer and (state.leads or state.clock.is_loyal(now_ms)):
-        # Section 4.2.3. No answer at all: a candidate that is only cut off from the leader must not end its term.
+        # Leader stickiness (section 4.2.3): do not reply. A candidate that has merely lost contact
+        # with the leader must not end the leader's term.
         state.note("loyal", sender=sender, term=ask.term)
         return
     if ask.trial:
@@ -150,15 +167,19 @@ def on_ask_vote(state: RaftState, sender: NodeId, ask: AskVote, now_ms: int) -> 
 
 
 def _may_lead(state: RaftState, ask: AskVote) -> bool:
-    """Return True if the candidate's log is at least as complete as ours: its last term is later, or the same and the log as long
-    (section 3.6.1, the restriction by which a leader has every committed entry)."""
+    """Return True if the candidate's log is at least as up to date as ours.
+
+    Its last term must be later, or equal with a log that is at least as long. This election
+    restriction ensures that a leader has every committed entry (section 3.6.1).
+    """
     return (ask.last_term, ask.last_height) >= (state.log.last_term, state.log.last_height)
 
 
 def _give_way(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> None:
-    """Let another member stand first. If several stood at once, the votes could be split.
+    """Let another validator campaign first, to avoid a split vote.
 
-    If we also hold a pre-vote, the one with the more complete log goes on, then the one with the lower id.
+    If we are also running a pre-vote, the validator with the more up-to-date log proceeds, and the
+    lower id breaks a tie.
     """
     log = state.log
     theirs = (ask.last_term, ask.last_height, -candidate)
@@ -170,7 +191,9 @@ def _give_way(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) ->
 
 
 def _give(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> bool:
-    """Give the candidate our vote of this term, if it is free and the guard allows it. Return True if the candidate has it."""
+    """Grant our vote in this term to `candidate` if it is available and the double-sign guard
+    allows it. Return True if the candidate has our vote.
+    """
     if state.voted_for == candidate:
         return True
     if state.voted_for is not None or not _may_lead(state, ask):
@@ -186,14 +209,12 @@ def _give(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> boo
 
 
 def on_give_vote(state: RaftState, sender: NodeId, reply: GiveVote, now_ms: int) -> None:
-    """Count an answer to our election or pre-vote."""
+    """Count a reply to our vote or pre-vote request."""
     if reply.epoch != state.setup.epoch or sender == state.me:
         return
     if reply.trial:
         if not reply.granted and reply.term > state.term:
-            adopt(
-                state, reply.term, now_ms
-            )  # so that our next pre-vote is for a later term than this
+            adopt(state, reply.term, now_ms)  # so that our next pre-vote uses a higher term
         elif state.role is Role.TRIAL:
             expected = state.term + 1 if reply.granted else state.term
             if reply.term == expected or not reply.granted:
@@ -208,9 +229,11 @@ def on_give_vote(state: RaftState, sender: NodeId, reply: GiveVote, now_ms: int)
 
 
 def _count(state: RaftState, now_ms: int) -> None:
-    """Go on if we have won: from the pre-vote to the election, or from the election to leading."""
+    """Tally the votes. On a win, a pre-candidate becomes a candidate and a candidate becomes the
+    leader.
+    """
     if state.configuration.tally(state.votes) is not Tally.WON:
-        return  # lost or not decided yet: the clock says when to try again
+        return  # lost or undecided: the election timer triggers a retry
     if state.role is Role.TRIAL:
         stand(state, now_ms)
     elif state.role is Role.CANDIDATE:
@@ -218,7 +241,9 @@ def _count(state: RaftState, now_ms: int) -> None:
 
 
 def _lead(state: RaftState, now_ms: int) -> None:
-    """Begin to lead. Our whole log is on disk, since our own vote was sent only after it."""
+    """Become the leader. Our entire log is durable at this point, because our own vote was
+    delivered only after a sync.
+    """
     log = state.log
     first, durable = Height(log.last_height + 1), log.last_height
     if log.closed:
@@ -230,7 +255,8 @@ def _lead(state: RaftState, now_ms: int) -> None:
     state.opened, state.own_match, state.judging = log.closed, durable, None
     state.owed_since_ms = now_ms
     state.progress = {peer: Progress(next=first, heard_ms=now_ms) for peer in state.others}
-    # The first append brings the block that opens the term. While we still execute our own log, send a heartbeat instead.
+    # The first `AppendEntries` carries the term's opening block. If we are still executing our own
+    # log, send a heartbeat now instead.
     state.beat_at_ms = now_ms + (state.clock.heartbeat_ms if state.tail_executed else 0)
     state.out.append(ViewEntered(state.term))
     return state.note(
@@ -239,10 +265,12 @@ def _lead(state: RaftState, now_ms: int) -> None:
 
 
 def _close_again(state: RaftState) -> bool:
-    """Put the last block of the epoch, which ends our log uncommitted, under our own term. Return False if the guard forbids it.
+    """Reassign the epoch's uncommitted last block, which ends our log, to our own term. Return
+    False if the double-sign guard forbids it.
 
-    No block may stand on it, so we cannot open our term with an empty one. This comes before we send anything as a leader, since
-    acknowledgements of the entry under its old term would not count.
+    No block may follow it, so the term cannot open with the usual empty block. This must happen
+    before we send anything as leader, because acknowledgements of the entry under its old term
+    would not count.
     """
     block = state.log.entries[-1].block
     permitted = state.guard.may_prepare(

@@ -1,8 +1,12 @@
-"""What a follower does: it takes the leader's entries into its log and acknowledges them (Ongaro's thesis, section 3.5).
+"""The follower's side of Raft log replication: appending and acknowledging the leader's entries
+(Ongaro's thesis, section 3.5).
 
-An entry fits if the follower's log has the entry before it. Its block must be valid, and executing it must give the same link. Only then
-does it replace an entry of an older term at its height, and never a committed one. It is acknowledged once it is on disk.
-Not here: whether a block is valid (the engine's owner judges it), the leader's side (`replication`).
+An entry passes the consistency check if the follower's log contains the preceding entry. Its block
+must also be valid and execute to the proposed block hash. Only then may it replace an entry from an
+older term at the same height, and never a committed one. An entry is acknowledged once it is
+durable.
+
+The replica validates blocks. The leader's side is in `consensus.raft.replication`.
 """
 
 from tallystick.consensus.api import HoldBlock, Judge, Judged, Judgement, KeepBlock, ViewEntered
@@ -15,15 +19,17 @@ from tallystick.network.wire.ids import Height, Link, NodeId, View
 _NONE = Link(bytes(32))
 
 
-# -- appends -----------------------------------------------------------------------------------------------------------
+# -- AppendEntries ---------------------------------------------------------------------------------
 
 
 def on_append(state: RaftState, sender: NodeId, append: Append, now_ms: int) -> None:
-    """Follow the sender if its term is current, and queue the entries that are new. Answer with an `Acked` or a `Nack`."""
+    """Handle `AppendEntries`: follow the sender if its term is current, queue new entries for
+    validation, and reply with `AppendAck` or `AppendReject`.
+    """
     if append.epoch != state.setup.epoch or sender == state.me:
         return None
     if append.term < state.term:
-        # The sender must learn of our later term, or it could never lead us again (etcd 8243).
+        # The sender must learn our later term, or it could never lead us again (etcd issue 8243).
         return _nack(state, sender, append)
     if append.term > state.term:
         adopt(state, append.term, now_ms)
@@ -34,7 +40,7 @@ def on_append(state: RaftState, sender: NodeId, append: Append, now_ms: int) -> 
         return state.note("garbage", sender=sender, reason="entries that do not chain")
     last = append.prev_height + len(entries)
     if append.prev_height < state.final_height:
-        # What is final here is committed, so the leader's log has it, too.
+        # Our final blocks are committed, so the leader's log contains them too.
         entries = [entry for entry in entries if entry.block.height > state.final_height]
     elif (
         _term_at(state, append.prev_height) != append.prev_term
@@ -52,9 +58,14 @@ def on_append(state: RaftState, sender: NodeId, append: Append, now_ms: int) -> 
 
 
 def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
-    """Follow the sender as the leader of this term. Return False, with an alarm, if the term has another leader: no crash explains that."""
+    """Accept the sender as the leader of this term. If the term already has another leader, which
+    no crash can explain, raise an alert and return False.
+    """
     if state.leads or (state.leader is not None and state.leader != sender):
-        state.alarm_once(f"members {state.leader} and {sender} both lead term {state.term}", True)
+        state.alarm_once(
+            f"members {state.leader} and {sender} both claim to be the leader of term {state.term}",
+            True,
+        )
         return False
     state.clock.heard_leader(now_ms)
     if state.role is not Role.FOLLOWER:
@@ -68,7 +79,9 @@ def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
 
 
 def _entries(state: RaftState, append: Append) -> list[Entry] | None:
-    """Return the entries of an append. None if their blocks do not follow each other, or their terms go back or are later than the leader's."""
+    """Decode the entries of an `AppendEntries` message. Return None if the blocks do not form a
+    chain, or if the terms decrease or exceed the leader's.
+    """
     entries: list[Entry] = []
     height, term, link = append.prev_height, append.prev_term, None
     for row in append.entries:
@@ -85,7 +98,9 @@ def _entries(state: RaftState, append: Append) -> list[Entry] | None:
 
 
 def _term_at(state: RaftState, height: int) -> View | None:
-    """Return the term of the entry at this height, queued or in our log. None: we have none."""
+    """Return the term of the queued or logged entry at `height`, or None if there is no such
+    entry.
+    """
     if height == state.final_height:
         return state.final_term
     incoming = state.incoming
@@ -96,9 +111,11 @@ def _term_at(state: RaftState, height: int) -> View | None:
 
 
 def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
-    """Queue the new entries. Return up to which height our log is the same as the leader's, without what is queued.
+    """Queue new entries for validation, and return the height up to which our log, excluding the
+    queue, matches the leader's.
 
-    `met`: a height at which both logs have the same entry. None, with an alarm: the entries contradict what is settled.
+    `met` is a height at which both logs are known to match. If the entries contradict settled
+    state, raise an alert and return None.
     """
     equal = min(met, state.incoming[0].block.height - 1) if state.incoming else met
     for entry in entries:
@@ -115,7 +132,8 @@ def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
                 equal = block.height
             continue
         if known is not None and block.closes:
-            state.verified = min(state.verified, Height(block.height - 1))  # until it is ours, too
+            # until it is in our log too
+            state.verified = min(state.verified, Height(block.height - 1))
         if block.link in state.declined and not _decline_again(state, entry):
             break
         state.incoming.append(entry)
@@ -124,29 +142,39 @@ def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
 
 
 def _contradiction(state: RaftState, entry: Entry, known: Entry | None) -> str | None:
-    """Return a sentence if this entry cannot come from members that only crash, else None.
+    """Return an alert message if crash faults alone cannot explain this entry, or None otherwise.
 
-    That is so if it differs from a settled entry, if it is the second block of one term at its height, or if it stands on the last block
-    of the epoch. A later leader may send that last block again under its own term: it is the same block, and stays settled.
+    That is the case if the entry differs from a settled entry, is a second block at the same term
+    and height, or extends the last block of the epoch. A later leader may resend that last block
+    under its own term; it is the same block and remains settled.
     """
     block, height = entry.block, entry.block.height
     below = _held(state, height - 1)
     if below is not None and below.block.closes:
-        return f"the leader of term {state.term} goes on above height {height - 1}, which closes the epoch"
+        return (
+            f"the leader of term {state.term} sent a block above height {height - 1}, which is the "
+            "last block of the epoch"
+        )
     if known is None or known.term != entry.term:
         same = entry.carried and known is not None and known.block.link == block.link
         settled = height <= max(state.commit, state.verified) or bool(state.incoming)
         if known is not None and settled and not same:
-            return f"the leader of term {state.term} contradicts height {height}, which is settled"
+            return (
+                f"the leader of term {state.term} sent a block that contradicts the settled block "
+                f"at height {height}"
+            )
         if not _follows(state, block.parent_link, height):
-            return f"the block at height {height} has another parent here"
+            return (
+                f"the parent of the leader's block at height {height} does not match this node's "
+                "log"
+            )
     elif known.block.link != block.link:
-        return f"two blocks of term {entry.term} stand at height {height}"
+        return f"received two different blocks for term {entry.term} at height {height}"
     return None
 
 
 def _held(state: RaftState, height: int) -> Entry | None:
-    """Return the entry at this height, queued or in our log."""
+    """Return the queued or logged entry at `height`, or None."""
     incoming = state.incoming
     if incoming and height >= incoming[0].block.height:
         index = height - incoming[0].block.height
@@ -155,7 +183,7 @@ def _held(state: RaftState, height: int) -> Entry | None:
 
 
 def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
-    """Return True if the entry below `height` has this link."""
+    """Return True if the block just below `height` has the hash `parent_link`."""
     below = _held(state, height - 1)
     if below is not None:
         return below.block.link == parent_link
@@ -164,11 +192,13 @@ def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
     return state.log.link_at(height - 1) == parent_link
 
 
-# -- answers -----------------------------------------------------------------------------------------------------------
+# -- Replies ---------------------------------------------------------------------------------------
 
 
 def _nack(state: RaftState, sender: NodeId, append: Append) -> None:
-    """Tell the leader that its entries do not fit, and where the logs may meet: at our last entry below them whose term is not later."""
+    """Reject an `AppendEntries` message. The hint is our last entry below the rejected one whose
+    term is not later, where the logs may match.
+    """
     log = state.log
     hint = max(log.last_at_most(append.prev_term, append.prev_height - 1), state.final_height)
     hint_term = state.final_term if hint == state.final_height else log.term_at(hint)
@@ -179,22 +209,26 @@ def _nack(state: RaftState, sender: NodeId, append: Append) -> None:
 
 
 def _acknowledge(state: RaftState, match: Height, round_: int) -> None:
-    """Tell the leader, once it is on disk, that our log is the same as its own up to `match`."""
+    """Tell the leader, after the next sync, that our log matches its log up to `match`."""
     if state.leader is not None:
         acked = Acked(state.setup.epoch, state.term, match, round_, state.final_height)
         state.promise(acked, state.leader)
 
 
 def advance_commit(state: RaftState) -> None:
-    """Commit what the leader has committed, as far as our log is known to be the same as its own."""
+    """Advance our commit index to the leader's, but no further than our log is known to match the
+    leader's.
+    """
     state.commit = Height(max(state.commit, min(state.leader_commit, state.verified)))
 
 
-# -- judging -----------------------------------------------------------------------------------------------------------
+# -- Validation ------------------------------------------------------------------------------------
 
 
 def advance(state: RaftState) -> None:
-    """Ask the owner to judge the next block: first those that a restart found in the log, then those that the leader sent."""
+    """Request validation of the next block. Blocks restored from the persisted log come before
+    those that the leader sent.
+    """
     entry = _next(state)
     if entry is None:
         return
@@ -215,19 +249,19 @@ def advance(state: RaftState) -> None:
 
 
 def _next(state: RaftState) -> Entry | None:
-    """Return the next entry to execute."""
+    """Return the next entry to execute, or None."""
     for height in range(state.final_height + 1, state.log.last_height + 1):
         entry = state.log.entry(height)
         if entry is not None and entry.block.link not in state.executed:
             incoming = state.incoming
             if incoming and incoming[0].block.height <= height:
-                break  # it is about to be replaced
+                break  # about to be replaced
             return None if entry.block.link in state.declined else entry
     return state.incoming[0] if state.incoming else None
 
 
 def on_judged(state: RaftState, judged: Judged) -> None:
-    """Take the block into the log if our owner agrees, and decline it if not."""
+    """Append a block to the log if it passed validation, and decline it otherwise."""
     if judged.view != state.term or state.judging is None or judged.link != state.judging[0]:
         return
     state.judging = None
@@ -245,7 +279,9 @@ def on_judged(state: RaftState, judged: Judged) -> None:
 
 
 def _append(state: RaftState, entry: Entry) -> None:
-    """Put the first queued entry into the log, and drop entries of older terms from its height on. Acknowledge it once it is on disk."""
+    """Append the first queued entry to the log, truncating any entries from older terms at or above
+    its height. Acknowledge it once it is durable.
+    """
     block = entry.block
     permitted = state.guard.may_prepare(
         state.term, block.height, block.link, block.parent_link, state.final_link
@@ -276,16 +312,20 @@ def _append(state: RaftState, entry: Entry) -> None:
 
 
 def _decline(state: RaftState, entry: Entry, judged: Judged, in_log: bool) -> None:
-    """Tell the leader that we do not take its block. `in_log`: it was in our own log when we started."""
+    """Decline a block that failed validation and notify the leader. `in_log` is True if the block
+    was already in our log at startup.
+    """
     block = entry.block
     own = (judged.own_link or _NONE) if judged.verdict is Judgement.DISAGREE else None
     state.declined[block.link] = (judged.verdict, own)
     state.note("declined", height=block.height, link=block.link, verdict=judged.verdict.value)
     if in_log:
-        # We acknowledged it before the restart, and it now gives another result: with this release we must not lead.
+        # We acknowledged this block before the restart and now get a different result, so this
+        # release must not become leader.
         state.lost.add(block.link)
         state.alarm_once(
-            f"the block of our own log at height {block.height} executes otherwise now"
+            f"the block at height {block.height} in this node's log gives a different "
+            "execution result than before the restart"
         )
         return
     state.incoming.clear()
@@ -293,15 +333,17 @@ def _decline(state: RaftState, entry: Entry, judged: Judged, in_log: bool) -> No
 
 
 def _decline_again(state: RaftState, entry: Entry) -> bool:
-    """Decide about a block that we declined before and that the leader sends again. Return True if it is to be judged anew.
+    """Handle a block that we declined earlier and that the leader has resent. Return True if it
+    should be validated again.
 
-    That is so once it is committed: then we no longer check its time.
+    It is validated again once it is committed, because its timestamp is then no longer checked.
     """
     verdict, own = state.declined[entry.block.link]
     if entry.block.height <= state.leader_commit:
         if verdict is Judgement.DISAGREE:
             state.alarm_once(
-                f"a majority committed height {entry.block.height}, which executes otherwise here",
+                f"a majority committed the block at height {entry.block.height}, but this "
+                "node's execution result differs",
                 True,
             )
             return False

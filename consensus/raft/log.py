@@ -1,8 +1,12 @@
-"""The log of a Raft member: blocks by height, each with the term in which it was first proposed (Ongaro's thesis, section 3.5).
+"""The Raft log: blocks indexed by height, each with the term in which it was first proposed
+(Ongaro's thesis, section 3.5).
 
-The term is not in the block's bytes, so a later leader can send the block again unchanged. Up to `base_height` the log is compacted: those
-blocks are final and in the ledger. Each block names its parent, and an entry that does not follow the last one is a bug.
-The last block of an epoch ends the log. If a later leader takes it over, it gets that leader's term.
+The term is stored outside the block, so a later leader can resend the block unchanged. The log is
+compacted up to `base_height`; those blocks are final and stored in the ledger. Each block
+references its parent, and appending an entry that does not extend the log is a bug.
+
+The last block of an epoch ends the log. If a later leader carries that block over, the entry takes
+that leader's term.
 """
 
 from dataclasses import dataclass, field
@@ -14,17 +18,19 @@ from tallystick.network.wire.ids import Height, Link, View
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A block of the log, with its term."""
+    """A log entry: a block and its term."""
 
     term: View
     block: Block
     carried: bool = False
-    """True for the last block of an epoch if a later leader took it over. Not on disk: only that leader's messages say so."""
+    """True for an epoch's last block that a later leader carried over. This flag is not persisted;
+    only that leader's messages set it.
+    """
 
 
 @dataclass(slots=True)
 class Log:
-    """The entries above `base_height`, and what is needed of the one at it."""
+    """The log entries above `base_height`, plus the term and hash of the entry at that height."""
 
     base_height: Height
     base_term: View
@@ -46,32 +52,40 @@ class Log:
 
     @property
     def closed(self) -> bool:
-        """True if the log ends with the last block of the epoch. Nothing may be appended then."""
+        """True if the log ends with the last block of the epoch, after which nothing may be
+        appended.
+        """
         return bool(self.entries) and self.entries[-1].block.closes
 
     def entry(self, height: int) -> Entry | None:
-        """Return the entry at this height. None: compacted, or beyond the end."""
+        """Return the entry at `height`, or None if it is compacted or beyond the end of the log."""
         index = height - self.base_height - 1
         return self.entries[index] if 0 <= index < len(self.entries) else None
 
     def term_at(self, height: int) -> View | None:
-        """Return the term of the entry at this height. None: compacted, or beyond the end."""
+        """Return the term of the entry at `height`, or None if it is compacted or beyond the end of
+        the log.
+        """
         if height == self.base_height:
             return self.base_term
         entry = self.entry(height)
         return entry.term if entry is not None else None
 
     def link_at(self, height: int) -> Link | None:
-        """Return the link of the block at this height. None: compacted, or beyond the end."""
+        """Return the hash of the block at `height`, or None if it is compacted or beyond the end of
+        the log.
+        """
         if height == self.base_height:
             return self.base_link
         entry = self.entry(height)
         return entry.block.link if entry is not None else None
 
     def run(self, first: int, count: int, bytes_max: int) -> list[Entry]:
-        """Return entries from height `first` on: at most `count`, and no more than `bytes_max` together unless the first is larger."""
+        """Return up to `count` entries starting at height `first`, totaling at most `bytes_max`.
+        The first entry is returned even if it is larger.
+        """
         index = first - self.base_height - 1
-        invariant(index >= 0, "entries below the log's base are asked for", first=first)
+        invariant(index >= 0, "the requested log entries have been compacted", first=first)
         chosen: list[Entry] = []
         size = 0
         for entry in self.entries[index : index + count]:
@@ -82,34 +96,44 @@ class Log:
         return chosen
 
     def append(self, entry: Entry) -> None:
-        """Add an entry that follows the last one."""
+        """Append an entry, which must extend the last one."""
         block = entry.block
         invariant(
             block.height == self.last_height + 1 and block.parent_link == self.last_link,
-            "an appended block does not follow the log",
+            "the appended block does not follow the last log entry",
             height=block.height,
             last_height=self.last_height,
         )
-        invariant(entry.term >= self.last_term, "terms go back in the log", term=entry.term)
-        invariant(not self.closed, "an entry above the block that closes the epoch")
+        invariant(
+            entry.term >= self.last_term,
+            "the appended entry's term is lower than the last entry's",
+            term=entry.term,
+        )
+        invariant(not self.closed, "cannot append after the block that closes the epoch")
         self.entries.append(entry)
 
     def take_again(self, term: View) -> Entry:
-        """Give the last block of the epoch, which ends the log, a later term. Return its new entry; the block stays the same."""
-        invariant(self.closed and term > self.last_term, "not to be taken again", term=term)
+        """Assign a later term to the epoch's last block, which ends the log, and return the new
+        entry. The block itself is unchanged.
+        """
+        invariant(
+            self.closed and term > self.last_term,
+            "only an epoch's last block can be carried over, and only into a later term",
+            term=term,
+        )
         self.entries[-1] = Entry(term, self.entries[-1].block, carried=True)
         return self.entries[-1]
 
     def truncate_from(self, height: Height) -> list[Entry]:
-        """Remove the entries from this height on, and return them."""
+        """Remove and return the entries at and above `height`."""
         index = height - self.base_height - 1
-        invariant(index >= 0, "a compacted entry would be truncated", height=height)
+        invariant(index >= 0, "cannot truncate a compacted log entry", height=height)
         dropped = self.entries[index:]
         del self.entries[index:]
         return dropped
 
     def compact_to(self, height: int) -> None:
-        """Forget the entries up to this height, itself included. They are in the ledger."""
+        """Discard the entries up to and including `height`, which are stored in the ledger."""
         count = height - self.base_height
         if count <= 0:
             return
@@ -122,14 +146,18 @@ class Log:
         del self.entries[:count]
 
     def begin_at(self, height: Height, term: View, link: Link) -> None:
-        """Let the log begin after this final block. Its entries stay if the block is among them."""
+        """Reset the log to start after the given final block, unless the log already contains that
+        block.
+        """
         if self.link_at(height) == link:
             return
         self.entries.clear()
         self.base_height, self.base_term, self.base_link = height, term, link
 
     def last_at_most(self, term: View, height: int) -> Height:
-        """Return the highest height up to `height` whose term is at most `term`, or the base if there is none above it."""
+        """Return the greatest height, at most `height`, whose entry has a term of at most `term`.
+        Return the base height if there is no such entry.
+        """
         at = min(height, self.last_height)
         while at > self.base_height and self.entries[at - self.base_height - 1].term > term:
             at -= 1

@@ -1,10 +1,14 @@
-"""Raft's configurations: who votes, who only receives the log, and how that may change (Ongaro's thesis, chapter 4).
+"""Raft cluster configurations: voters, learners and membership changes (Ongaro's thesis, chapter
+4).
 
-A simple change adds or removes one voter, so that every old majority shares a member with every new one. Larger changes pass through a
-joint configuration, in which a majority of the old voters and one of the new must both agree.
-An engine here has one plain configuration for its whole life, `Configuration.of`: members change between epochs (`DESIGN.md`, "The end of
-an epoch"). The rest of this module is tested against the published tables of etcd-io/raft (`confchange/testdata`), and no engine uses it.
-Not here: how votes are counted (`quorums`).
+A simple change adds or removes one voter, so every old majority overlaps every new one. Larger
+changes go through a joint configuration, in which majorities of both the old and the new voters
+must agree.
+
+An engine keeps one non-joint configuration (`Configuration.of`) for its lifetime, because the
+validator set changes only between epochs (`DESIGN.md`, "The end of an epoch"). No engine uses the
+rest of this module, which is tested against the published tables of etcd-io/raft
+(`confchange/testdata`). Vote counting is in `consensus.raft.quorums`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,11 +23,13 @@ _NOBODY: frozenset[NodeId] = frozenset()
 
 
 class ChangeRefused(Exception):
-    """The change would be unsafe, or would change nothing. The configuration stays as it is."""
+    """A membership change was refused because it is unsafe or has no effect. The configuration is
+    unchanged.
+    """
 
 
 class Step(Enum):
-    """What a change makes of a node."""
+    """The role that a membership change gives to a node."""
 
     VOTER = "voter"
     LEARNER = "learner"
@@ -38,22 +44,26 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members at one moment. It is joint while `outgoing` is not None."""
+    """The cluster membership at one point in time. The configuration is joint if `outgoing` is not
+    None.
+    """
 
     voters: frozenset[NodeId]
     outgoing: frozenset[NodeId] | None = None
-    """The voters before the change. While it is joint, a majority of them must agree as well."""
+    """The voters before the change. While the configuration is joint, a majority of them must also
+    agree.
+    """
     learners: frozenset[NodeId] = _NOBODY
-    """They receive the log and do not vote."""
+    """Nodes that receive the log but do not vote."""
     learners_next: frozenset[NodeId] = _NOBODY
-    """They still vote among `outgoing`, and become learners when the configuration is no longer joint."""
+    """Nodes that still vote in `outgoing` and become learners when the joint configuration ends."""
     auto_leave: bool = False
 
     @classmethod
     def of(cls, voters: Iterable[NodeId]) -> "Configuration":
-        """Return the plain configuration of these voters. There must be one at least."""
+        """Return a non-joint configuration with these voters. At least one voter is required."""
         members = frozenset(voters)
-        invariant(bool(members), "a configuration without voters decides everything by itself")
+        invariant(bool(members), "a configuration must have at least one voter")
         return cls(members)
 
     @property
@@ -62,7 +72,7 @@ class Configuration:
 
     @property
     def everybody(self) -> tuple[NodeId, ...]:
-        """Voters and learners, by ascending id."""
+        """The ids of all voters and learners, ascending."""
         return tuple(
             sorted(self.voters | (self.outgoing or _NOBODY) | self.learners | self.learners_next)
         )
@@ -71,42 +81,52 @@ class Configuration:
         return joint_tally(self.voters, self.outgoing or _NOBODY, votes)
 
     def won(self, yes: Iterable[NodeId]) -> bool:
-        """Return True if these members are a majority."""
+        """Return True if the validators in `yes` form a majority."""
         return self.tally(dict.fromkeys(yes, True)) is Tally.WON
 
     def committed_index(self, acknowledged: Mapping[NodeId, int]) -> int:
         """Return the highest index that a majority has acknowledged."""
         index = joint_committed_index(self.voters, self.outgoing or _NOBODY, acknowledged)
-        invariant(index is not None, "a configuration without voters commits everything")
+        invariant(
+            index is not None, "cannot compute a commit index for a configuration without voters"
+        )
         return index or 0
 
 
 def simple(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
-    """Return the configuration after a change of one voter at most. Raises `ChangeRefused`."""
+    """Return the configuration after a change that affects at most one voter. Raises
+    `ChangeRefused` if the change is not allowed.
+    """
     if configuration.joint:
-        raise ChangeRefused("a simple change in a joint configuration")
+        raise ChangeRefused("cannot apply a simple change in a joint configuration")
     changed = _apply(configuration, changes)
     if len(configuration.voters ^ changed.voters) > 1:
-        raise ChangeRefused("more than one voter changes: enter a joint configuration first")
+        raise ChangeRefused(
+            "cannot change more than one voter at a time; enter a joint configuration first"
+        )
     return changed
 
 
 def enter_joint(
     configuration: Configuration, changes: Iterable[Change], auto_leave: bool = False
 ) -> Configuration:
-    """Return the joint configuration that begins a larger change. Raises `ChangeRefused`."""
+    """Return the joint configuration that starts a multi-voter change. Raises `ChangeRefused` if
+    the change is not allowed.
+    """
     if configuration.joint:
-        raise ChangeRefused("the configuration is joint already")
+        raise ChangeRefused("the configuration is already joint")
     if not configuration.voters:
-        raise ChangeRefused("no voters: nobody could agree to the change")
+        raise ChangeRefused("cannot enter a joint configuration with no voters")
     begun = replace(configuration, outgoing=configuration.voters, auto_leave=auto_leave)
     return _apply(begun, changes)
 
 
 def leave_joint(configuration: Configuration) -> Configuration:
-    """Return the plain configuration that ends a larger change: the old voters no longer count. Raises `ChangeRefused`."""
+    """Return the configuration that ends a joint change, without the outgoing voters. Raises
+    `ChangeRefused` if the configuration is not joint.
+    """
     if not configuration.joint:
-        raise ChangeRefused("the configuration is not joint")
+        raise ChangeRefused("cannot leave a joint configuration: the configuration is not joint")
     return Configuration(
         configuration.voters, None, configuration.learners | configuration.learners_next
     )
@@ -124,12 +144,12 @@ def _apply(configuration: Configuration, changes: Iterable[Change]) -> Configura
             case Step.VOTER:
                 voters.add(node)
             case Step.LEARNER:
-                # Who still votes in the outgoing half cannot be a learner yet.
+                # A node that still votes in the outgoing configuration cannot become a learner yet.
                 (later if node in outgoing else learners).add(node)
             case Step.REMOVE:
                 pass
     if not voters:
-        raise ChangeRefused("no voter would be left")
+        raise ChangeRefused("the change would remove all voters")
     return Configuration(
         frozenset(voters),
         configuration.outgoing,

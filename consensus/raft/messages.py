@@ -1,7 +1,9 @@
-"""The messages between Raft's members.
+"""The messages that Raft validators exchange.
 
-Only countersignatures are signed. For everything else, members trust the sender, whom the transport has authenticated: in Raft, members
-crash but do not lie. Not here: how messages are handled (`following`, `elections`, `replication`, `operations`).
+Only countersignatures are signed. All other messages are trusted once the transport has
+authenticated the sender, because Raft assumes crash faults only. The handlers are in
+`consensus.raft.following`, `consensus.raft.elections`, `consensus.raft.replication` and
+`consensus.raft.operations`.
 """
 
 from typing import Annotated, TypeAlias
@@ -24,26 +26,33 @@ from tallystick.network.wire.ids import Epoch
 from tallystick.network.wire.transactions import SignatureBytes
 
 TermField = ViewField
-"""Countersignatures, certificates and the guard have a term where PBFT has a view."""
+"""A Raft term. Countersignatures, certificates and the double-sign guard store it where PBFT stores
+a view.
+"""
 
 ENTRIES_PER_APPEND_MAX = 64
 
 TERMS_AHEAD_MAX = 2**32
-"""A message whose term is further ahead of ours than this is dropped. No network lives through so many elections; and after a message with
-the highest term that can be written, nobody could stand for election any more."""
+"""Messages more than this many terms ahead are dropped. No real network holds that many elections,
+and accepting the largest encodable term would make further elections impossible.
+"""
 
 
 class LogEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A block of the log, with the term in which it was first proposed."""
+    """A log entry on the wire: a block and the term in which it was first proposed."""
 
     term: TermField
     block: Data
     carried: bool = False
-    """True for the last block of an epoch if a later leader took it over. It may be old, so its time is not checked."""
+    """True for an epoch's last block that a later leader carried over. The block may be old, so its
+    timestamp is not checked.
+    """
 
 
 class AskVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
-    """Asks for a vote for the sender. With `trial`, asks only whether it would get one (pre-vote)."""
+    """A candidate's request for a vote. If `pre_vote` is set, it only asks whether the vote would
+    be granted.
+    """
 
     epoch: EpochField
     term: TermField
@@ -52,21 +61,23 @@ class AskVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     last_height: HeightField
     final_height: HeightField
     transfer: bool
-    """The leader itself wants this election, so members may vote although they hear a leader."""
+    """True if the election is part of a leadership transfer, which overrides leader stickiness."""
 
 
 class GiveVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """Answers `AskVote`."""
+    """The reply to `RequestVote`."""
 
     epoch: EpochField
     term: TermField
-    """The election's term if the vote is granted, else the voter's own term."""
+    """The election's term if the vote is granted, and otherwise the voter's current term."""
     trial: bool
     granted: bool
 
 
 class Append(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
-    """Brings entries that follow the one at `prev_height`, which has `prev_term`. Without entries it is a heartbeat, or tells the commit index."""
+    """Replicates the log entries that follow (`prev_height`, `prev_term`). Without entries, it is a
+    heartbeat or a commit index update.
+    """
 
     epoch: EpochField
     term: TermField
@@ -75,11 +86,15 @@ class Append(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, t
     entries: Annotated[tuple[LogEntry, ...], Meta(max_length=ENTRIES_PER_APPEND_MAX)]
     commit: HeightField
     round: RoundField
-    """If it is above 0, the follower answers even without new entries. It grows with every read that waits for a majority."""
+    """If nonzero, the follower replies even when there are no new entries. It increases with every
+    read that waits for a majority.
+    """
 
 
 class Acked(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
-    """The sender has the leader's log on its disk up to `match`, which is at most the last entry of the append that it answers."""
+    """Acknowledges that the sender's durable log matches the leader's up to `match`, which never
+    exceeds the last entry of the request.
+    """
 
     epoch: EpochField
     term: TermField
@@ -89,9 +104,10 @@ class Acked(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, ta
 
 
 class Nack(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
-    """The sender cannot take an append: it lacks the entry before it, at height `rejected`, or is in a later term.
+    """Rejects an `AppendEntries` message, because the sender lacks the preceding entry at height
+    `rejected` or is in a later term.
 
-    The hint says where the two logs may meet. It does not say that they are the same up to there.
+    The hint suggests where the two logs may match, but does not guarantee it.
     """
 
     epoch: EpochField
@@ -103,18 +119,24 @@ class Nack(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag
 
 
 class Declined(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
-    """The sender does not acknowledge this block: it is not valid, its time is not believable, or executing it gave another link."""
+    """Tells the leader that a block failed validation: it is invalid, its timestamp is out of
+    range, or it executed to a different block hash.
+    """
 
     epoch: EpochField
     term: TermField
     height: HeightField
     link: LinkField
     own: LinkField | None
-    """The link that the sender's execution gave. Zeros: the execution failed. None: the block was not valid."""
+    """The block hash that the sender computed. All zeros if execution failed, and None if the block
+    was invalid.
+    """
 
 
 class Countersignature(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
-    """The sender's signature for a block that it has committed, executed and written to disk: a COMMIT vote whose view is the entry's term."""
+    """The sender's signature of a block that it has committed, executed and persisted. It has the
+    format of a COMMIT vote, with the entry's term as the view.
+    """
 
     epoch: EpochField
     term: TermField
@@ -125,20 +147,26 @@ class Countersignature(Struct, array_like=True, frozen=True, forbid_unknown_fiel
 
 
 class Decided(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
-    """Shows the certificate of the sender's last final block to members who are too far behind to be sent entries."""
+    """Delivers the certificate of the sender's last final block to validators that are too far
+    behind to receive log entries.
+    """
 
     certificate: Certificate
 
 
 class StandNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
-    """The leader hands over: the receiver has its whole log and should stand for election at once."""
+    """Tells a follower that has the leader's entire log to start an election immediately, as part
+    of a leadership transfer.
+    """
 
     epoch: EpochField
     term: TermField
 
 
 class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
-    """Asks the leader for a read index, so that a reader at the follower misses no final block."""
+    """Requests a read index from the leader, so that a read at the follower reflects every final
+    block.
+    """
 
     epoch: EpochField
     term: TermField
@@ -146,7 +174,9 @@ class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class GiveIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
-    """Answers `AskIndex` with the commit index that the leader had when the question came. A majority has confirmed since that it leads."""
+    """The reply to `ReadIndexRequest`: the leader's commit index when the request arrived, sent
+    after a majority confirmed its leadership.
+    """
 
     epoch: EpochField
     token: RoundField
@@ -171,7 +201,7 @@ Message: TypeAlias = (
 
 
 def epoch_of(message: Message) -> Epoch:
-    """Return the epoch that a message belongs to."""
+    """Return the epoch of a message."""
     return message.certificate.epoch if isinstance(message, Decided) else message.epoch
 
 

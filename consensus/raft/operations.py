@@ -1,8 +1,10 @@
-"""Answers `ReadIndex` and `HandOver` (Ongaro's thesis, sections 6.4 and 3.10).
+"""Linearizable reads and leadership transfer for Raft (Ongaro's thesis, sections 6.4 and 3.10).
 
-A leader answers a read once a majority has answered a round that began after the question. So no later leader can have committed a block
-that the read would miss. A lease would save the round, but a paused process does not notice that its lease has run out (etcd 20418). A
-follower asks its leader. If there is no answer, the owner asks again until its reader's time is over.
+The leader answers a read once a majority has acknowledged a heartbeat round that started after the
+request, so no later leader can have committed a block that the read would miss. A lease would avoid
+that round trip, but a paused process does not notice that its lease has expired (etcd issue 20418).
+A follower forwards the request to its leader. If no response arrives, the replica retries until the
+read times out.
 """
 
 from tallystick.consensus.api import IndexKnown
@@ -12,11 +14,13 @@ from tallystick.consensus.raft.replication import ask_round
 from tallystick.consensus.raft.state import READS_MAX, RaftState, Read
 from tallystick.network.wire.ids import NodeId, View
 
-# -- reads -------------------------------------------------------------------------------------------------------------
+# -- Reads -----------------------------------------------------------------------------------------
 
 
 def read(state: RaftState, token: int, now_ms: int) -> None:
-    """Begin a read for our owner. A leader asks the others; a follower asks its leader."""
+    """Start a read index request. A leader confirms its leadership with a majority, and a follower
+    asks its leader.
+    """
     if state.leads:
         _begin(state, state.me, token, now_ms)
     elif state.leader is not None:
@@ -26,19 +30,27 @@ def read(state: RaftState, token: int, now_ms: int) -> None:
 
 
 def on_ask_index(state: RaftState, sender: NodeId, ask: AskIndex, now_ms: int) -> None:
-    """Begin a read for a follower. Its term does not matter, since the answer is confirmed after the question."""
+    """Handle a follower's read index request. The follower's term is irrelevant, because leadership
+    is confirmed after the request arrives.
+    """
     if ask.epoch == state.setup.epoch and state.leads and sender != state.me:
         _begin(state, sender, ask.token, now_ms)
 
 
 def on_give_index(state: RaftState, given: GiveIndex) -> None:
-    """Hand the leader's answer to our owner. It holds even if the leader was replaced since: a majority followed it after we had asked."""
+    """Pass the leader's read index to the replica.
+
+    The index is valid even if the leader has since been replaced, because a majority confirmed that
+    leader after our request.
+    """
     if given.epoch == state.setup.epoch:
         state.out.append(IndexKnown(given.token, given.index))
 
 
 def _begin(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
-    """Begin a read as the leader, once an entry of our own term is committed. Before that, earlier leaders may have committed more than we know."""
+    """As the leader, start confirming a read. The read is refused until an entry of our term is
+    committed, because our commit index may be stale until then.
+    """
     current = state.log.term_at(state.commit) == state.term
     if not current or len(state.reads) >= READS_MAX:
         why = "too many wait" if current else "nothing of our term is committed yet"
@@ -49,7 +61,7 @@ def _begin(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
 
 
 def confirm_reads(state: RaftState) -> None:
-    """Answer the reads whose round a majority has answered."""
+    """Respond to every pending read whose heartbeat round a majority has acknowledged."""
     if not state.leads or not state.reads:
         return
     rounds = {peer: progress.round for peer, progress in state.progress.items()}
@@ -64,13 +76,14 @@ def confirm_reads(state: RaftState) -> None:
             state.say(GiveIndex(state.setup.epoch, each.token, each.index), each.asker)
 
 
-# -- handing over ------------------------------------------------------------------------------------------------------
+# -- Leadership transfer ---------------------------------------------------------------------------
 
 
 def transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
-    """Begin to hand leadership to a connected member; if `to` is None, to the one with the longest log.
+    """Start a leadership transfer to a connected validator, or to the one with the longest log if
+    `to` is None.
 
-    Until it stands for election we propose nothing, but for a limited time only.
+    No blocks are proposed until the target starts its election or the transfer times out.
     """
     heirs = [peer for peer in state.progress if peer in state.connected]
     if to is None and heirs:
@@ -83,7 +96,7 @@ def transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
 
 
 def hand_over(state: RaftState) -> None:
-    """Tell the chosen member to stand for election once it has our whole log."""
+    """Send `TimeoutNow` to the transfer target once it has our entire log."""
     to = state.transfer_to
     if not state.leads or to is None or state.transfer_told:
         return
@@ -94,13 +107,15 @@ def hand_over(state: RaftState) -> None:
 
 
 def take_over(state: RaftState, term: View, now_ms: int) -> None:
-    """Stand for election in place of a leader that cannot order what waits, as if it had handed over."""
+    """Start an election to replace a leader that cannot order a pending transaction, as if it had
+    transferred leadership to us.
+    """
     if term == state.term and not state.leads and state.may_stand and not state.barred(now_ms):
         stand(state, now_ms, transfer=True)
 
 
 def on_stand_now(state: RaftState, sender: NodeId, said: StandNow, now_ms: int) -> None:
-    """Stand for election, because our leader wants us to."""
+    """Start an election immediately in response to the leader's `TimeoutNow` message."""
     if said.epoch != state.setup.epoch or said.term != state.term or sender != state.leader:
         return
     if not state.barred(now_ms):

@@ -1,7 +1,8 @@
-"""Counts votes and acknowledgements (Ongaro's thesis, sections 3.3 and 4.3).
+"""Quorum arithmetic for Raft votes and acknowledgements (Ongaro's thesis, sections 3.3 and 4.3).
 
-In a joint configuration, a majority of the old voters and one of the new must both agree; a majority of all together is not enough.
-Tested against the published tables of etcd-io/raft (`quorum/testdata`). Not here: who votes (`membership`).
+A joint configuration requires separate majorities of the old and the new voters; a majority of
+their union is not enough. This module is tested against the published tables of etcd-io/raft
+(`quorum/testdata`). `consensus.raft.membership` defines the voters.
 """
 
 from collections.abc import Collection, Mapping
@@ -14,19 +15,19 @@ Member = TypeVar("Member", bound=int)
 
 
 class Tally(Enum):
-    """How a vote stands."""
+    """The state of an election."""
 
     WON = "won"
     PENDING = "pending"
-    """Votes are missing that can still decide it."""
+    """The outstanding votes can still decide the election."""
     LOST = "lost"
-    """The missing votes cannot win it any more."""
+    """The election cannot be won, regardless of the outstanding votes."""
 
 
 def tally(voters: Collection[Member], votes: Mapping[Member, bool]) -> Tally:
-    """Return how a vote among `voters` stands. Votes of others do not count.
+    """Return the state of an election among `voters`, ignoring votes from other nodes.
 
-    Without voters it is won, so that an empty half changes nothing in a joint configuration.
+    An election without voters is won, so that an empty half has no effect in a joint configuration.
     """
     yes = sum(votes.get(voter) is True for voter in voters)
     missing = sum(voter not in votes for voter in voters)
@@ -38,7 +39,9 @@ def tally(voters: Collection[Member], votes: Mapping[Member, bool]) -> Tally:
 def joint_tally(
     voters: Collection[Member], outgoing: Collection[Member], votes: Mapping[Member, bool]
 ) -> Tally:
-    """Return how a vote stands in a joint configuration: won if both halves are won, lost if one of them is."""
+    """Return the state of an election in a joint configuration: won if both halves are won, and
+    lost if either is lost.
+    """
     halves = {tally(voters, votes), tally(outgoing, votes)}
     if Tally.LOST in halves:
         return Tally.LOST
@@ -46,7 +49,9 @@ def joint_tally(
 
 
 def committed_index(voters: Collection[Member], acknowledged: Mapping[Member, int]) -> int | None:
-    """Return the highest index that a majority has acknowledged. A voter without an entry counts as 0. None: there are no voters."""
+    """Return the highest index that a majority has acknowledged, or None if there are no voters. A
+    voter missing from `acknowledged` counts as 0.
+    """
     if not voters:
         return None
     indexes = sorted((acknowledged.get(voter, 0) for voter in voters), reverse=True)
@@ -56,6 +61,8 @@ def committed_index(voters: Collection[Member], acknowledged: Mapping[Member, in
 def joint_committed_index(
     voters: Collection[Member], outgoing: Collection[Member], acknowledged: Mapping[Member, int]
 ) -> int | None:
-    """Return the highest index that a majority of each half has acknowledged."""
+    """Return the highest index acknowledged by a majority in both halves of a joint
+    configuration.
+    """
     halves = [committed_index(half, acknowledged) for half in (voters, outgoing)]
     return min((index for index in halves if index is not None), default=None)

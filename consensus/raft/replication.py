@@ -1,10 +1,13 @@
-"""What a leader does: it proposes blocks, sends them to the followers, and commits those that a majority has (Ongaro's thesis, sections
-3.5, 3.6.2 and 10.2.1).
+"""The leader's side of Raft log replication: proposing, sending and committing blocks (Ongaro's
+thesis, sections 3.5, 3.6.2 and 10.2.1).
 
-A block is committed once a majority has acknowledged it, if it is of the current term. Blocks of earlier terms are committed with it.
-So every term begins with an empty block. A block is sent to the others while our own disk still writes it, and our own
-acknowledgement counts once it is there.
-Not here: what a follower does (`following`), certificates (`countersigning`), reads and handing over (`operations`).
+A block of the current term is committed once a majority has acknowledged it. Blocks from earlier
+terms are committed only indirectly, so every term starts with an empty block. The leader sends a
+block to its followers in parallel with its own disk write, and counts its own acknowledgement once
+that write is durable.
+
+See `consensus.raft.following` for the follower's side, `consensus.raft.countersigning` for
+certificates, and `consensus.raft.operations` for reads and leadership transfer.
 """
 
 from tallystick.consensus.api import Block, BlockMade, KeepBlock, MakeBlock
@@ -24,21 +27,25 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import Height, NodeId
 
 APPEND_BYTES_MAX = bounds.CONSENSUS_MESSAGE_BYTES_MAX // 2
-"""How many bytes of blocks one append may have. A single block may be larger."""
+"""Maximum total size of the blocks in one `AppendEntries` message. A single block may exceed it."""
 
 
-# -- making blocks -----------------------------------------------------------------------------------------------------
+# -- Proposing -------------------------------------------------------------------------------------
 
 
 def due_ms(state: RaftState) -> int | None:
-    """Return the time from which on we may propose another block; None: not before something else happens."""
+    """Return the earliest time at which we may propose another block, or None if another event must
+    happen first.
+    """
     if state.log.closed:
-        return None  # the last block of the epoch: the next one belongs to the next epoch's engine
+        return None  # the epoch's last block: the next engine builds on it
     return state.batching.due_ms(state.in_flight, state.batching.last_proposal_ms)
 
 
 def propose(state: RaftState, now_ms: int) -> None:
-    """Ask the owner to make a block if one is due. The first of a term is empty, and does not wait for room in the pipeline."""
+    """Ask the replica to build a block if one is due. The first block of a term is empty and
+    ignores the pipeline limit.
+    """
     if not state.leads or state.making is not None or not state.tail_executed:
         return
     empty = not state.opened
@@ -55,9 +62,11 @@ def propose(state: RaftState, now_ms: int) -> None:
 
 
 def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
-    """Put the block that our owner has made into the log. It is written to disk and sent to the others at the same time."""
+    """Append the block that the replica has just built to the log. It is persisted and replicated
+    in parallel.
+    """
     if state.making != made.parent_link:
-        return None  # leadership was lost meanwhile
+        return None  # we lost leadership in the meantime
     state.making = None
     block = made.block
     if not state.leads or state.log.last_link != made.parent_link:
@@ -77,18 +86,22 @@ def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
 
 
 def promise_entry(state: RaftState, block: Block) -> bool:
-    """Return True if the guard lets this block stand in our log as an entry of our term."""
+    """Record `block` in the double-sign guard as an entry of our term. Return False if the guard
+    refuses it.
+    """
     state.keep_guard = True
     return state.guard.may_prepare(
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
 
 
-# -- sending -----------------------------------------------------------------------------------------------------------
+# -- Sending ---------------------------------------------------------------------------------------
 
 
 def replicate(state: RaftState, now_ms: int) -> None:
-    """Send every follower the entries that it lacks, as far as its pipeline has room, and the new commit index."""
+    """Send each follower its missing entries, up to the pipeline limit, and the latest commit
+    index.
+    """
     if not state.leads:
         return
     for peer, progress in state.progress.items():
@@ -102,7 +115,9 @@ def replicate(state: RaftState, now_ms: int) -> None:
 
 
 def beat(state: RaftState, now_ms: int) -> None:
-    """Send every follower a heartbeat, and again what seems to have got lost."""
+    """Send a heartbeat to every follower, and retransmit anything that appears to have been
+    lost.
+    """
     if not state.leads:
         return
     for peer, progress in state.progress.items():
@@ -115,20 +130,23 @@ def beat(state: RaftState, now_ms: int) -> None:
         if progress.final_height < state.final_height and (
             progress.match >= state.final_height or stands_still
         ):
-            # It has the block and missed the certificate. Or it lacks transactions of the block: once a block is final, members
-            # no longer send these one by one, so it must fetch the whole block.
+            # The follower either has the block and missed the certificate, or lacks some of the
+            # block's transactions. Validators stop serving individual transactions once a block is
+            # final, so it must then fetch the whole block.
             _offer(state, peer, progress, now_ms)
         _send(state, peer, progress, now_ms, state.round, entries=progress.probing)
 
 
 def ask_round(state: RaftState, now_ms: int) -> None:
-    """Ask every follower to answer the current round, without sending entries."""
+    """Send every follower an empty `AppendEntries` that requests an acknowledgement of the current
+    round.
+    """
     for peer, progress in state.progress.items():
         _send(state, peer, progress, now_ms, state.round, entries=False)
 
 
 def probe(state: RaftState, peer: NodeId, now_ms: int) -> None:
-    """Find out how much of our log a follower has that is connected again."""
+    """Probe a reconnected follower to find out how much of our log it has."""
     progress = state.progress[peer]
     progress.cut_off()
     _send(state, peer, progress, now_ms, state.round)
@@ -142,7 +160,9 @@ def _send(
     round_: int = 0,
     entries: bool = True,
 ) -> None:
-    """Send one append: entries from `progress.next` on, or none, and the commit index. `round_` above 0 asks for an answer."""
+    """Send one `AppendEntries` with the commit index and, optionally, the entries starting at
+    `progress.next`. A nonzero `round_` requests a reply.
+    """
     log = state.log
     lacks_compacted = progress.next <= log.base_height
     if lacks_compacted:
@@ -158,7 +178,8 @@ def _send(
     rows = tuple([LogEntry(entry.term, entry.block.data, entry.carried) for entry in run])
     epoch, prev = state.setup.epoch, Height(first - 1)
     if progress.probing or lacks_compacted:
-        # Wait for the answer before sending more. It is a Nack if the entries do not fit the follower's log.
+        # Wait for the reply before sending more. The follower rejects the message if its log does
+        # not match.
         progress.paused, round_ = True, state.round
     else:
         progress.next += len(run)
@@ -167,7 +188,9 @@ def _send(
 
 
 def _offer(state: RaftState, peer: NodeId, progress: Progress, now_ms: int) -> None:
-    """Send a follower our last certificate, at most once a heartbeat. It then fetches the final blocks that it lacks."""
+    """Send a follower our latest certificate, at most once per heartbeat interval, so that it
+    fetches its missing final blocks.
+    """
     if state.final_certificate is not None and (
         now_ms >= progress.offered_ms + state.clock.heartbeat_ms
     ):
@@ -175,11 +198,13 @@ def _offer(state: RaftState, peer: NodeId, progress: Progress, now_ms: int) -> N
         state.say(Decided(state.final_certificate), peer)
 
 
-# -- answers -----------------------------------------------------------------------------------------------------------
+# -- Replies ---------------------------------------------------------------------------------------
 
 
 def on_acked(state: RaftState, sender: NodeId, acked: Acked, now_ms: int) -> None:
-    """Note up to which height a follower, or our own disk, has our log. Nothing else raises `match`, and nothing lowers it."""
+    """Record how much of our log is durable on a follower or on our own disk. Only this function
+    increases `match`, and nothing decreases it.
+    """
     if acked.epoch != state.setup.epoch:
         return None
     if sender == state.me:
@@ -195,19 +220,21 @@ def on_acked(state: RaftState, sender: NodeId, acked: Acked, now_ms: int) -> Non
     progress.final_height = max(progress.final_height, acked.final_height)
     if acked.match >= progress.match:
         progress.match = acked.match
-        # Do not send what is final there. The next append shows whether it is the same as ours.
+        # Skip entries that are already final on the follower. The next `AppendEntries` verifies
+        # that they match ours.
         known = max(acked.match, min(acked.final_height, state.log.last_height))
         progress.next = max(progress.next, known + 1)
-        # If the follower lacks entries that our log no longer has, it must fetch final blocks first. Sending more would only bring the same
-        # answer, so wait for the next heartbeat.
+        # If the follower needs entries that we have compacted, it must fetch final blocks first.
+        # Sending more would get the same reply, so wait for the next heartbeat.
         progress.probing = progress.paused = progress.next <= state.log.base_height
     return None
 
 
 def on_nack(state: RaftState, sender: NodeId, nack: Nack, now_ms: int) -> None:
-    """Go back to an earlier entry, because the follower's log does not have the one before those that we sent.
+    """Move a follower's next index back after it rejected an `AppendEntries` message.
 
-    The answer only hints where the two logs may meet. What was acknowledged stays acknowledged.
+    The rejection only hints at where the logs may match. Entries that were acknowledged stay
+    acknowledged.
     """
     if nack.epoch != state.setup.epoch or sender == state.me:
         return
@@ -226,15 +253,15 @@ def on_nack(state: RaftState, sender: NodeId, nack: Nack, now_ms: int) -> None:
     progress.next = max(progress.match + 1, min(nack.rejected, hint + 1))
     progress.probing, progress.paused = True, progress.next <= state.log.base_height
     if progress.paused:
-        _offer(
-            state, sender, progress, now_ms
-        )  # again with every heartbeat, until it has caught up
+        _offer(state, sender, progress, now_ms)  # repeated on every heartbeat until it catches up
 
 
 def _progress(
     state: RaftState, sender: NodeId, answer: Acked | Nack | Declined, now_ms: int
 ) -> Progress | None:
-    """Return the sender's progress if we lead the term of this answer, else None. If its term is later, go to that term."""
+    """Return the sender's replication progress if we are the leader of the reply's term, or None.
+    If that term is later than ours, advance to it.
+    """
     if answer.term > state.term:
         adopt(state, answer.term, now_ms)
         return None
@@ -247,7 +274,9 @@ def _progress(
 
 
 def on_declined(state: RaftState, sender: NodeId, declined: Declined, now_ms: int) -> None:
-    """Count a follower that declines our block. Stop leading once the block can no longer get a majority."""
+    """Record that a follower declined our block, and step down if the block can no longer reach a
+    majority.
+    """
     if declined.epoch != state.setup.epoch or sender == state.me:
         return
     if _progress(state, sender, declined, now_ms) is None:
@@ -267,11 +296,13 @@ def on_declined(state: RaftState, sender: NodeId, declined: Declined, now_ms: in
         step_down(state, f"{len(against)} members decline our block", now_ms)
 
 
-# -- committing --------------------------------------------------------------------------------------------------------
+# -- Committing ------------------------------------------------------------------------------------
 
 
 def commit(state: RaftState) -> None:
-    """Commit everything up to the highest entry that a majority has acknowledged, if that entry is of our own term."""
+    """Advance the commit index to the highest entry that a majority has acknowledged, provided that
+    the entry is from the current term.
+    """
     if not state.leads:
         return
     matches = {peer: progress.match for peer, progress in state.progress.items()}
@@ -282,12 +313,14 @@ def commit(state: RaftState) -> None:
 
 
 def check_quorum(state: RaftState, now_ms: int) -> None:
-    """Stop leading if a majority has not answered for too long, or if no block became final although one is due."""
+    """Step down if a majority has not responded within the election timeout, or if a final block is
+    long overdue.
+    """
     span_ms = state.clock.span_ms
     heard = [peer for peer, known in state.progress.items() if now_ms < known.heard_ms + span_ms]
     if not state.configuration.won([state.me, *heard]):
         return step_down(state, "no quorum answers", now_ms)
-    # If our owner cannot make a block, another member may be able to, with another release.
+    # If our replica cannot build a block, a validator that runs a different release may be able to.
     owes = bool(state.in_flight) or not state.opened or state.making is not None
     if owes and now_ms >= state.owed_since_ms + state.clock.stall_ms:
         return step_down(state, "nothing became final", now_ms)

@@ -1,6 +1,7 @@
-"""Says what a Raft member is waiting for, when an operator asks.
+"""Reports to the operator what a Raft validator is waiting for.
 
-A leader knows whose acknowledgements are missing. A follower knows only its leader, and who has countersigned.
+A leader knows which acknowledgements are missing. A follower knows only who its leader is and who
+has countersigned.
 """
 
 from tallystick.consensus.raft.quorums import Tally
@@ -11,9 +12,9 @@ from tallystick.network.wire.ids import NodeId
 
 
 def waiting_of(state: RaftState) -> Waiting:
-    """Return the first thing that is missing."""
+    """Return the first unmet condition for finalizing the next block."""
     if state.halted:
-        return _wait(state, Phase.PEOPLE, (), 0, f"people: {state.alarm}")
+        return _wait(state, Phase.PEOPLE, (), 0, f"operator action: {state.alarm}")
     if not state.reaches_quorum:
         here = {state.me, *state.connected}
         down = missing(_voters(state), here)
@@ -22,7 +23,7 @@ def waiting_of(state: RaftState) -> Waiting:
     if state.asking is not None:
         return _wait(state, *state.asking.waiting(state.setup))
     if state.lacks is not None:
-        what = "final blocks that this node's own record names and its ledger lacks"
+        what = "final blocks that this node's consensus record refers to but its ledger is missing"
         return _wait(state, Phase.CATCH_UP, tuple(sorted(state.connected)), 1, what)
     if state.leads:
         return _leading(state)
@@ -36,7 +37,7 @@ def _voters(state: RaftState) -> tuple[NodeId, ...]:
 
 
 def _needed(state: RaftState, here: set[NodeId]) -> int:
-    """Return how many more members make a majority."""
+    """Return how many more validators are needed for a majority."""
     short = majority_of(len(state.configuration.voters)) - len(state.configuration.voters & here)
     return max(1, short)
 
@@ -54,26 +55,30 @@ def _leading(state: RaftState) -> Waiting:
     height = state.final_height + 1
     if state.log.last_height < height or not state.opened:
         if state.making is not None:
-            return _wait(state, Phase.OWN_BLOCK, (state.me,), 1, "the block that this node is making")  # fmt: skip
+            return _wait(state, Phase.OWN_BLOCK, (state.me,), 1, "the block that this node is building")  # fmt: skip
         if not state.tail_executed:
             return _judging(state)
-        return _wait(state, Phase.PROPOSAL, (state.me,), 1, "a block of this node, which leads")
+        return _wait(
+            state, Phase.PROPOSAL, (state.me,), 1, "a proposal from this node, which is the leader"
+        )
     if state.commit < height:
         have = {peer for peer, known in state.progress.items() if known.match >= height}
         have |= {state.me} if state.own_match >= height else set()
         awaited, needed = missing(_voters(state), have), _needed(state, have)
-        what = f"acknowledgements of the append at height {height} by {some_of(needed, awaited)}"
+        what = f"acknowledgements of the entry at height {height} from {some_of(needed, awaited)}"
         return _wait(state, Phase.APPEND_ACKS, awaited, needed, what)
     return _countersigning(state, height)
 
 
 def _judging(state: RaftState) -> Waiting:
-    what = "a vote of our own: the block of the log is still judged here"
+    what = "this node's vote: it is still validating a block in the log"
     return _wait(state, Phase.JUDGEMENT, (state.me,), 1, what)
 
 
 def _countersigning(state: RaftState, height: int) -> Waiting:
-    """Return whose countersignatures are missing for the block at `height`. One for a later block on top of it counts, too."""
+    """Return which countersignatures are missing for the block at `height`. A countersignature of a
+    descendant also counts.
+    """
     signed = {
         node
         for (_, at), votes in state.ballots.items()
@@ -82,7 +87,7 @@ def _countersigning(state: RaftState, height: int) -> Waiting:
         if state.log.link_at(at) == vote.link
     }
     awaited, needed = missing(_voters(state), signed), _needed(state, signed)
-    what = f"countersignatures for height {height} of {some_of(needed, awaited)}"
+    what = f"countersignatures for height {height} from {some_of(needed, awaited)}"
     return _wait(state, Phase.COUNTERSIGNATURES, awaited, needed, what)
 
 
@@ -91,10 +96,16 @@ def _following(state: RaftState, leader: NodeId) -> Waiting:
         return _judging(state)
     height = state.final_height + 1
     if state.log.last_height < height:
-        what = f"an append of member {leader}, which leads, or the next election, which comes by itself"
+        what = (
+            f"a log entry from the leader, member {leader}, or the next election, which starts "
+            "automatically"
+        )
         return _wait(state, Phase.PROPOSAL, (leader,), 1, what)
     if state.commit < height:
-        what = f"member {leader} to say that height {height} is committed: ask it whose acknowledgement is missing"
+        what = (
+            f"member {leader} to commit height {height}; check its status to see whose "
+            "acknowledgement is missing"
+        )
         return _wait(state, Phase.APPEND_ACKS, (leader,), 1, what)
     return _countersigning(state, height)
 
@@ -105,9 +116,12 @@ def _electing(state: RaftState) -> Waiting:
         given = {node for node, yes in state.votes.items() if yes}
         awaited, needed = missing(voters, given), _needed(state, given)
         lost = state.configuration.tally(state.votes) is Tally.LOST
-        again = "; this one is lost, the next comes by itself" if lost else ""
-        what = f"votes for this node in term {state.term} of {some_of(needed, awaited)}{again}"
+        again = "; this election is lost, and the next one starts automatically" if lost else ""
+        what = f"votes for this node in term {state.term} from {some_of(needed, awaited)}{again}"
         return _wait(state, Phase.ELECTION_VOTES, awaited, needed, what)
     others = missing(voters, {state.me})
-    what = f"one of {names(others)} with a complete log to stand for election; this node stands by itself soon"
+    what = (
+        f"one of {names(others)} with an up-to-date log to start an election; otherwise this node "
+        "starts one shortly"
+    )
     return _wait(state, Phase.LEADER, others, 1, what)

@@ -1,8 +1,9 @@
-"""What a Raft member remembers, with the small questions that all rules ask about it.
+"""The state of a Raft validator, with the helper methods that the protocol rules share.
 
-On disk are the term, the vote, the log above the last final block (`EngineRecord`), the blocks of that log, and the guard's record.
-After a restart the member learns the rest from the others' messages. The log on its disk was acknowledged, but it executes each block
-again before it countersigns it or reports it as final.
+The persistent part consists of `EngineRecord` (the term, the vote and the log above the last final
+block), the blocks in that log, and the double-sign guard's record. After a restart, the rest is
+recovered from other validators' messages. Although the persisted log was already acknowledged, each
+block is executed again before it is countersigned or reported as final.
 """
 
 from dataclasses import dataclass, field
@@ -45,40 +46,47 @@ from tallystick.network.wire.faults import OperationalError, invariant
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
 HEIGHTS_AHEAD_MAX = 64
-"""Entries and countersignatures further above the end of our log are dropped. A member that is so far behind fetches final blocks instead.
-It is not counted from the last *final* block: leaders that fail one after the other each leave an empty block in the log, and the last of
-these must still be taken."""
+"""How far beyond the end of our log entries and countersignatures are accepted. A validator that is
+further behind fetches final blocks instead.
+
+The limit is not relative to the last final block. Each of a series of failing leaders leaves an
+empty block in the log, and the last of these must still be accepted.
+"""
 
 KEPT_BELOW_FINAL = 32
-"""How many final blocks stay in the log, in memory only, for followers that are slightly behind."""
+"""Number of final blocks retained in the in-memory log for followers that are slightly behind."""
 
 BALLOT_BOXES_MAX = 4 * HEIGHTS_AHEAD_MAX
-"""For how many pairs of (term, height) countersignatures are kept."""
+"""Maximum number of (term, height) pairs for which countersignatures are kept."""
 
 READS_MAX = 1_024
-"""How many questions for the read index may wait at a leader. An owner sends one for many reads."""
+"""Maximum number of pending read index requests at a leader. A replica batches many reads into one
+request.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Tuning:
-    """Settings that tests vary."""
+    """Engine settings that are varied only in tests."""
 
     entries_per_append: int = 8
-    """Blocks in one message at most; the message's size is bounded, too. Some bugs show only at 1."""
+    """Maximum number of blocks per message, in addition to the size limit. Some bugs appear only
+    with a value of 1.
+    """
 
 
 PRODUCTION = Tuning()
 
 
 class LogRow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One entry of the log on disk."""
+    """The persisted form of a log entry."""
 
     term: TermField
     link: LinkField
 
 
 class EngineRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The engine's record on disk."""
+    """The persistent state of the Raft engine."""
 
     term: TermField
     voted_for: Annotated[NodeId, Meta(ge=0, lt=2**16)] | None
@@ -86,49 +94,59 @@ class EngineRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     final_term: TermField
     final_link: LinkField
     rows: tuple[LogRow, ...]
-    """The log from `final_height` + 1 on. The blocks themselves are stored by their links."""
+    """The log, starting at `final_height` + 1. The blocks are stored separately, keyed by hash."""
 
 
 RECORD = Codec(EngineRecord, bytes_max=256 * 1024)
 
 
 class Role(Enum):
-    """What a member is in its term."""
+    """A validator's role in the current term."""
 
     FOLLOWER = "follower"
     TRIAL = "pre-candidate"
-    """Asks whether it would win an election, before it begins one."""
+    """Running a pre-vote to find out whether it would win an election."""
     CANDIDATE = "candidate"
     LEADER = "leader"
 
 
 @dataclass(slots=True)
 class Progress:
-    """What a leader knows about another member's log. 0 ≤ match < next ≤ last height of our log + 1."""
+    """The leader's view of one follower's replication progress. Invariant: 0 ≤ match < next ≤ the
+    leader's last log height + 1.
+    """
 
     next: int
-    """The next height to send. A guess."""
+    """The next height to send. This is an estimate."""
     match: int = 0
-    """Up to this height the member has the same log as we, on its disk. Only an acknowledgement raises it, and nothing lowers it."""
+    """The height up to which the follower's durable log matches ours. Only an acknowledgement
+    increases it, and it never decreases.
+    """
     probing: bool = True
-    """Send one append at a time until one is acknowledged. After that, up to `pipeline` may be unanswered."""
+    """If True, send one `AppendEntries` at a time until one is acknowledged. After that, up to
+    `pipeline` may be in flight.
+    """
     paused: bool = False
-    """Send no entries before the next answer or heartbeat."""
+    """If True, send no entries until the next reply or heartbeat."""
     heard_ms: int = 0
-    """When the member last answered."""
+    """When the follower last replied."""
     round: int = 0
-    """The last round (`Append.round`) that it answered."""
+    """The last round (`AppendEntries.round`) that the follower acknowledged."""
     commit_told: int = 0
-    """The commit index that we told it last; at most `commit`."""
+    """The last commit index sent to the follower, at most `commit`."""
     final_height: int = 0
-    """Its last final block."""
+    """The height of the follower's last final block."""
     match_before: int = 0
-    """`match` at the last heartbeat, and so at most `match`. If it has not grown since, appends may have got lost."""
+    """The value of `match` at the last heartbeat. If `match` has not increased since, messages may
+    have been lost.
+    """
     offered_ms: int = -(10**9)
-    """When we last sent it our certificate, so that it fetches final blocks."""
+    """When we last sent the follower our certificate to make it fetch final blocks."""
 
     def cut_off(self) -> None:
-        """Begin again after the last acknowledged entry, because later appends may have got lost."""
+        """Go back to probing from the last acknowledged entry, because later messages may have been
+        lost.
+        """
         self.probing = self.paused = True
         if self.match:
             self.next = self.match + 1
@@ -136,7 +154,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A question for the read index that waits until a majority has answered `round`."""
+    """A read index request that is pending until a majority acknowledges `round`."""
 
     asker: NodeId
     token: int
@@ -146,10 +164,12 @@ class Read:
 
 @dataclass(slots=True)
 class RaftState:
-    """Everything that one engine remembers. The rules change it and put effects into `out`.
+    """The complete state of one Raft engine. The protocol rules mutate it and append effects to
+    `out`.
 
-    log.base_height ≤ final_height ≤ commit ≤ log.last_height, and log.last_term ≤ term. What the fields say of each other holds between any
-    two events; the unit tests check it after each one (`tests/unit/raft/checks.py`).
+    Invariants: log.base_height ≤ final_height ≤ commit ≤ log.last_height, and log.last_term ≤ term.
+    These and the relations documented on the fields hold between any two events, and the unit tests
+    check them after each event (`tests/unit/raft/checks.py`).
     """
 
     setup: Setup
@@ -166,62 +186,76 @@ class RaftState:
     term: View
     commit: Height
     verified: Height
-    """Up to this height we know that our log is the same as the current leader's. At most log.last_height."""
+    """The height up to which our log is known to match the current leader's, at most
+    log.last_height.
+    """
     voted_for: NodeId | None = None
     role: Role = Role.FOLLOWER
     leader: NodeId | None = None
     votes: dict[NodeId, bool] = field(default_factory=dict)
     leader_commit: int = 0
     incoming: list[Entry] = field(default_factory=list)
-    """The leader's entries that our owner has not judged yet. They continue our log, or replace its last entries."""
+    """Entries from the leader that await validation. They extend our log or replace its tail."""
     executed: set[Link] = field(default_factory=set)
-    """Blocks above the last final one that this process has executed, and got the same link."""
+    """Non-final blocks that this process has executed with a matching block hash."""
     judging: tuple[Link, bool] | None = None
-    """The block that our owner is judging, and whether it checks the block's time."""
+    """The block that the replica is validating, and whether its timestamp is being checked."""
     declined: dict[Link, tuple[Judgement, Link | None]] = field(default_factory=dict)
-    """Blocks that our owner did not agree to, why, and the link that its own execution gave."""
-    # As a leader:
+    """Blocks that failed validation, with the result and the block hash that our execution
+    produced.
+    """
+    # Leader state:
     progress: dict[NodeId, Progress] = field(default_factory=dict)
     own_match: int = 0
-    """Up to this height our own log is on disk. At most log.last_height."""
+    """The height up to which our own log is durable, at most log.last_height."""
     opened: bool = False
-    """True once the empty block that begins our term is in the log (section 3.6.2: only it commits what earlier terms have left)."""
+    """True once the term's opening empty block is in the log. Entries from earlier terms are
+    committed only through it (section 3.6.2).
+    """
     making: Link | None = None
-    """The parent of the block that our owner is making."""
+    """The parent of the block that the replica is building."""
     owed_since_ms: int = 0
-    """Since when a final block is due."""
+    """The time since which a final block has been due."""
     last_final_ms: int = 0
-    """When the last block became final here, or this process began."""
+    """When the last block became final on this node, or when this process started."""
     work_since_ms: int = 0
-    """Since when a transaction waits that no proposal contains."""
+    """The time since which a transaction has been pending without being proposed."""
     round: int = 1
     reads: list[Read] = field(default_factory=list)
     transfer_to: NodeId | None = None
     transfer_until_ms: int = 0
     transfer_told: bool = False
     decliners: dict[Link, set[NodeId]] = field(default_factory=dict)
-    """Our block → the members that declined it."""
+    """For each of our blocks, the validators that declined it."""
     lost: set[Link] = field(default_factory=set)
-    """Blocks that can never get a majority. While one is in our log, we do not stand for election."""
-    # As a countersigner:
+    """Blocks that can never reach a majority. We do not campaign while one of them is in our
+    log.
+    """
+    # Countersigning state:
     signed: dict[Height, Countersignature] = field(default_factory=dict)
     ballots: dict[tuple[View, Height], dict[NodeId, Countersignature]] = field(default_factory=dict)
     heard_of: dict[NodeId, Countersignature] = field(default_factory=dict)
-    """The highest countersignature that each other member sent us."""
+    """The highest countersignature received from each other validator."""
     asking: Asking | None = None
-    """The question what our key signed before (`rollback_check`). While it is here, we promise nothing."""
+    """The rollback check in progress, or None. We do not vote, acknowledge or sign while this is
+    set.
+    """
     asked: Asking | None = None
-    """The same question, once enough peers have answered: the others' answers are still checked."""
+    """The completed rollback check, kept so that late replies are still verified."""
     lacks: Restored | None = None
-    """What was on disk at the start, if the ledger lacks blocks that our own record calls final, as after a repair. We voted and
-    acknowledged because we had those blocks, so we promise nothing before they are back."""
+    """The state read at startup, set only if the ledger is missing blocks that the engine's record
+    marks as final, as after a repair. Our earlier votes and acknowledgements relied on those
+    blocks, so we send no new ones until the blocks are restored.
+    """
     put_off: Heard | None = None
-    """The last message that we may answer only once we may promise again."""
+    """The latest message that was deferred until we may vote and acknowledge again."""
     behind: int = 0
-    """Height of the last certificate for which we asked the owner to fetch blocks."""
+    """Height of the last certificate for which we asked the replica to fetch blocks."""
     connected: set[NodeId] = field(default_factory=set)
     asked_around: int = 0
-    """How often we asked a member for final blocks because nobody answered our election."""
+    """Number of times that we requested final blocks from a peer because our elections got no
+    reply.
+    """
     beat_at_ms: int = 0
     alarm: str | None = None
     halted: bool = False
@@ -229,7 +263,7 @@ class RaftState:
     keep_guard: bool = False
     out: list[Effect] = field(default_factory=list)
 
-    # -- questions -----------------------------------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------------
 
     @property
     def me(self) -> NodeId:
@@ -249,32 +283,38 @@ class RaftState:
 
     @property
     def in_flight(self) -> int:
-        """How many blocks of the log are not final yet."""
+        """Number of blocks in the log that are not final yet."""
         return self.log.last_height - self.final_height
 
     @property
     def final_term(self) -> View:
-        """The term of the last final entry. Its certificate has it as its view, since members sign entries of the current term only."""
+        """The term of the last final entry. It equals the certificate's view, because validators
+        sign only entries of the current term.
+        """
         return self.final_certificate.view if self.final_certificate is not None else View(0)
 
     @property
     def reaches_quorum(self) -> bool:
-        """True while we are connected to a majority. Without one, standing for election would help nobody."""
+        """True while we are connected to a majority. Without one, an election cannot succeed."""
         return self.configuration.won({self.me, *self.connected})
 
     @property
     def may_promise(self) -> bool:
-        """True once `rollback_check` is done and we have all blocks that we acknowledged."""
+        """True if we may vote, acknowledge and sign: the rollback check is complete, and we have
+        every block that we acknowledged earlier.
+        """
         return self.asking is None and self.lacks is None
 
     @property
     def may_stand(self) -> bool:
-        """True if we may stand for election: we must be able to vote for ourselves, and to win."""
+        """True if we may start an election, which requires being able to vote for ourselves and to
+        reach a majority.
+        """
         return self.may_promise and self.reaches_quorum
 
     @property
     def tail_executed(self) -> bool:
-        """True if this process has executed every block of the log that is not final."""
+        """True if this process has executed every non-final block in the log."""
         return all(
             entry.block.link in self.executed
             for entry in self.log.entries
@@ -282,35 +322,50 @@ class RaftState:
         )
 
     def barred(self, now_ms: int) -> bool:
-        """Return True if we must leave the next election to others."""
+        """Return True if we must not campaign, because we just stepped down or our log contains a
+        block that cannot reach a majority.
+        """
         if now_ms < self.clock.barred_until_ms:
             return True
         return any(entry.block.link in self.lost for entry in self.log.entries)
 
-    # -- effects -------------------------------------------------------------------------------------------------------
+    # -- Effects -----------------------------------------------------------------------------------
 
     def say(self, message: Message, to: NodeId | None = None) -> None:
-        """Send a message that does not depend on what is on our disk."""
+        """Send a message immediately. The message must not depend on state that is not durable
+        yet.
+        """
         self.out.append(Say(MESSAGE.encode(message), to))
 
     def promise(self, message: Message, to: NodeId | None = None) -> None:
-        """Send a message once everything up to this call is on disk, to one member or to all, and to ourselves."""
-        invariant(self.may_promise, "a promise before the peers were asked", term=self.term)
+        """Send a message once all earlier writes are durable, and also deliver it to this
+        engine.
+        """
+        invariant(
+            self.may_promise,
+            "attempted to vote, acknowledge or sign before the rollback check and recovery "
+            "completed",
+            term=self.term,
+        )
         self.out.append(Say(MESSAGE.encode(message), to, promise=True))
 
     def note(self, name: str, **facts: object) -> None:
         self.out.append(Note(name, facts))
 
     def alarm_once(self, sentence: str, halt: bool = False) -> None:
-        """Raise an alarm, unless it is the same as the last one."""
+        """Raise an alert, unless it repeats the previous one."""
         if self.alarm != sentence:
             self.alarm = sentence
             self.out.append(Anomaly(sentence, halt))
         self.halted = self.halted or halt
 
     def flush(self) -> None:
-        """Write the records that changed, once for each event. While `rollback_check` waits for answers, the guard's record on disk stays as
-        it was: if power fails now, the next start must still see whether peers know more than it."""
+        """Persist the records that changed. Called once per event.
+
+        The double-sign guard's record is not written while the rollback check is in progress. After
+        a power failure, the next start must still be able to detect that peers know more than the
+        guard.
+        """
         if self.keep:
             self.out.append(KeepRecord(self._record()))
         if self.keep_guard and self.asking is None:
@@ -342,7 +397,9 @@ class RaftState:
 
 
 def log_of(restored: Restored, record: EngineRecord | None) -> Log:
-    """Return the log that is on disk. Raises `OperationalError` if one of its blocks is missing, since we have acknowledged it."""
+    """Rebuild the log from persisted state. Raises `OperationalError` if a block that we have
+    acknowledged is missing.
+    """
     height, link = restored.final_height, restored.final_link
     term = restored.final.view if restored.final is not None else View(0)
     log = Log(height, term, link)
@@ -354,8 +411,10 @@ def log_of(restored: Restored, record: EngineRecord | None) -> Log:
             continue
         block = blocks.get(Link(row.link))
         if block is None:
-            raise OperationalError(f"the block of the log at height {at} is missing from the disk")
+            raise OperationalError(
+                f"the Raft log refers to a block at height {at} that is missing from disk"
+            )
         if block.parent_link != log.last_link:
-            return log  # the ledger has other blocks by now: these entries were replaced
+            return log  # the ledger has since finalized other blocks, which replace these entries
         log.append(Entry(row.term, block))
     return log

@@ -1,5 +1,8 @@
-"""The whole node without I/O: `Replica.handle(event, now_ms) -> Effects`. Pure; the same code runs under the simulator.
+"""The node's logic without I/O, as a pure state machine:
+`Replica.handle(event, now_ms) -> Effects`.
 
-A payment goes through the rooms in this order: `pool` (it comes in and waits), `proposals` (a block takes it), `ledger` (the block is
-executed and becomes final), `sharing` (others ask for it). `replica` ties them to a consensus engine; `follower` only reads.
+The simulator runs the same code. A payment passes through `node.core.pool` (admission and mempool),
+`node.core.proposals` (block building and validation), `node.core.ledger` (execution and
+finalization) and `node.core.sharing` (serving peers and readers). `node.core.replica` connects
+these to a consensus engine, and `node.core.follower` is the read-only variant for observers.
 """

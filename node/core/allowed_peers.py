@@ -1,8 +1,9 @@
-"""Which peers may connect, by the certified ledger.
+"""Decides which peers may connect, based on the certified ledger.
 
-A member of this epoch may, under the TLS key that it joined with. Nobody may under an id or a key that was removed from the members. Any
-other peer that the operator has configured may, too: a spare or a new bank must follow the blocks before its epoch begins, and is served
-nothing but final blocks until then. Not here: the handshake (`network.transport`).
+A current validator may connect with the TLS key that it joined with. An id or key that was removed
+from the validator set is always refused. Any other peer that the operator has configured may
+connect, because a spare or a new bank must follow the chain before its epoch starts; until then it
+is served only final blocks. `network.transport` performs the handshake.
 """
 
 from collections.abc import Sequence
@@ -13,7 +14,9 @@ from tallystick.node.core.ledger.ledger import Ledger
 
 
 def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
-    """Return whether the peer may connect. `tls_key_hash`: 32 bytes, of the key that it has just proven to hold."""
+    """Return whether the peer may connect. `tls_key_hash` is the 32-byte hash of the TLS key that
+    it authenticated with.
+    """
     for entry in ledger.voters:
         if entry.id == node or entry.tls_key_hash == tls_key_hash:
             return (entry.id, entry.tls_key_hash) == (node, tls_key_hash)
@@ -21,7 +24,7 @@ def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
 
 
 def was_put_out(ledger: Ledger, node: NodeId) -> bool:
-    """Return whether this id was removed from the members, which is for ever."""
+    """Return whether this node id was removed from the validator set. Removal is permanent."""
     return any(each.id == node for each in _retired(ledger))
 
 

@@ -1,13 +1,20 @@
-"""Which time a leader writes into a block, and whether a fresh proposal's time is believable.
+"""Block timestamps: which time a leader assigns, and whether a new proposal's timestamp is
+acceptable.
 
-Time-outs follow `now_ms`, which never jumps. Block time follows the machine's clock, which people and time servers set: forward, or
-back behind blocks that are final. Block time then stands still until the clocks have reached it; it never goes back.
-- Ahead of our clock, a time waits. One that the parent has already is always good, so a block time that is ahead of all clocks stops
-  nobody; and it may go on at half the speed of time, as leaders of earlier releases let it, so it never gets further ahead.
-- Behind our clock by more than `late_ms` it is refused, judged by the moment at which the proposal was first seen, so that slow bodies
-  never make an honest leader late. Nobody can hold time back for longer. Each view since the last certificate relaxes this rule, so
-  a wrong clock cannot stop the network for good.
-Not here: which readings of the clock count (`runtime.clock`). Carried-over blocks are exempt: the caller does not ask.
+Timeouts use `now_ms`, which is monotonic. Block time follows the wall clock, which operators and
+time servers can set forward, or back to before the last final block. Block time never decreases, so
+in that case it stands still until the clocks catch up.
+
+- A proposal that is ahead of our clock is delayed. A timestamp equal to the parent's is always
+  accepted, so the network keeps running even if block time is ahead of every clock. Block time may
+  also advance at half speed, as it does under leaders of earlier releases, so its lead never grows.
+- A proposal that is more than `late_ms` behind our clock is refused, so no leader can hold time
+  back for longer. The delay is measured when the proposal is first seen, so fetching transactions
+  slowly never makes an honest leader late. The limit grows with each view since the last
+  certificate, so a wrong clock cannot stop the network permanently.
+
+`node.runtime.clock` filters the clock readings. Blocks carried over from an earlier view are
+exempt, and the caller does not check them.
 """
 
 from dataclasses import dataclass
@@ -17,43 +24,59 @@ from tallystick.network.wire.genesis import Parameters
 
 
 def stamp(now_ms: int, parent_time_ms: int) -> int:
-    """What a leader writes: its clock, but never before the parent."""
+    """Return the timestamp for a new block: the leader's clock, but never earlier than the parent's
+    timestamp.
+    """
     return max(now_ms, parent_time_ms)
 
 
 def believable_at(time_ms: int, parameters: Parameters) -> int:
-    """The clock reading from which `time_ms` is not too far ahead (inclusive)."""
+    """Return the earliest clock reading at which the block timestamp `time_ms` is acceptable."""
     return time_ms - parameters.precision_ms
 
 
 def too_late(time_ms: int, first_seen_ms: int, view_age: int, parameters: Parameters) -> bool:
-    """Was the block made too long before it was seen? Inclusive: exactly `late_ms` is still good."""
+    """Return whether the block's timestamp was too old when the proposal was first seen. A delay of
+    exactly `late_ms` is accepted.
+    """
     return time_ms < first_seen_ms - parameters.late_ms * (1 + max(0, view_age))
 
 
 @dataclass(slots=True)
 class TimeOfDay:
-    """This machine's clock beside `now_ms`, and how both stand to block time. One for each replica."""
+    """Tracks the wall clock relative to the monotonic `now_ms` and to block time. Each replica has
+    one.
+    """
 
     ahead_ms: int = 0
-    """What the clock shows more than `now_ms`; the driver says when that changes."""
+    """Offset of the wall clock from `now_ms`. The driver reports changes to it."""
     final_ms: int = 0
-    """`now_ms` when the newest final block became final here; at the start, when it was read."""
+    """`now_ms` when the latest block became final on this node, or when it was loaded at
+    startup.
+    """
     off_ms: int = 0
-    """How far the clock was ahead of block time when it was last looked at; negative: behind it."""
+    """How far the wall clock was ahead of block time at the last check. Negative if it was
+    behind.
+    """
     _left_behind: tuple[int, int] | None = None
-    """(block time, `now_ms`) since when final blocks have been ahead of the clock."""
+    """(block time, `now_ms`) at the point when final blocks got ahead of the wall clock."""
     _measured: tuple[int, int] = (0, 0)
-    """What the clock showed more than the last two blocks' times as votes made them final."""
+    """Wall clock minus block timestamp for the last two blocks, measured when votes finalized
+    them.
+    """
     _told: bool = False
-    """People know that the clock and block time are apart."""
+    """True if the operator has been alerted that the wall clock and block time differ."""
 
     def at(self, now_ms: int) -> int:
-        """What the clock shows."""
+        """Return the wall-clock time that corresponds to `now_ms`."""
         return now_ms + self.ahead_ms
 
     def became_final(self, time_ms: int, now_ms: int, *, voted: bool) -> None:
-        """A block of `time_ms` is final here. `voted`: just now, else it may have been fetched long after."""
+        """Record that a block with timestamp `time_ms` became final.
+
+        `voted` is True if it was finalized just now, and False if it may have been fetched long
+        afterwards.
+        """
         self.final_ms = now_ms
         if time_ms <= self.at(now_ms):
             self._left_behind = None
@@ -65,62 +88,81 @@ class TimeOfDay:
     def believable_from(
         self, time_ms: int, parent_ms: int, final_time_ms: int, parameters: Parameters
     ) -> int:
-        """The `now_ms` from which a child of a block of `parent_ms` may have this time. `final_time_ms`: the newest final block's."""
+        """Return the earliest `now_ms` at which a block with timestamp `time_ms` is acceptable.
+
+        `parent_ms` is the parent's timestamp, and `final_time_ms` is that of the latest final
+        block.
+        """
         if time_ms <= parent_ms:
             return 0
         by_clock = believable_at(time_ms, parameters) - self.ahead_ms
         at_half_speed = self.final_ms + 2 * (time_ms - final_time_ms)
         if self._left_behind is not None:
-            # Other leaders let block time stand still in between: one of an earlier release is where half speed has brought it.
+            # Other leaders hold block time still, but a leader of an earlier release has kept
+            # advancing it at half speed in the meantime.
             left_ms, since_ms = self._left_behind
             at_half_speed = min(at_half_speed, since_ms + 2 * (time_ms - left_ms))
         return min(by_clock, at_half_speed)
 
     def block_time_at(self, now_ms: int, final_time_ms: int) -> int:
-        """About the time that a block has which is made now: our clock's, but no further on than time has passed since the newest
-        final block. A clock that is ahead of all others makes no payment late."""
+        """Estimate the timestamp of a block that is built now.
+
+        This is our wall clock, capped at the latest final block's timestamp plus the time elapsed
+        since. A clock that is ahead of all others therefore does not make payments expire early.
+        """
         return max(final_time_ms, min(self.at(now_ms), final_time_ms + now_ms - self.final_ms))
 
     def look(self, now_ms: int, final_time_ms: int) -> None:
-        """Compare the clock with block time. Of the last two blocks the smaller difference counts: one that waited for its votes is old."""
+        """Update the measured offset between the wall clock and block time.
+
+        The smaller offset of the last two blocks is used, because a block that waited for votes
+        looks old.
+        """
         behind_ms = final_time_ms - self.at(now_ms)
         self.off_ms = -behind_ms if behind_ms > 0 else max(0, min(self._measured))
 
     def news(self, now_ms: int, final_time_ms: int, parameters: Parameters) -> str | None:
-        """What people are to hear now: that the clock has left block time, or is back."""
+        """Return a message for the operator if the wall clock has just diverged from block time or
+        returned to it, and None otherwise.
+        """
         self.look(now_ms, final_time_ms)
         alarm = clock_alarm(self.off_ms, final_time_ms, parameters)
         if self._told == (alarm is not None):
             return None
         self._told = alarm is not None
-        return alarm or "this node's clock and the ledger's time are together again"
+        return alarm or "this node's clock agrees with the ledger's time again"
 
 
 def clock_alarm(off_ms: int, final_time_ms: int, parameters: Parameters) -> str | None:
-    """For people: what it means that a clock is `off_ms` ahead of block time (negative: behind it), and until when. None while the node
-    can vote for every new block at once. `final_time_ms`: the newest final block's time."""
+    """Return an operator message that explains the effect of a clock offset, or None if the offset
+    does not delay voting.
+
+    `off_ms` is how far the wall clock is ahead of block time, and is negative if it is behind.
+    `final_time_ms` is the timestamp of the latest final block.
+    """
     if -parameters.precision_ms <= off_ms <= parameters.late_ms:
         return None
     if off_ms > 0:
         return (
-            f"this node's clock is {seconds(off_ms)} ahead of the ledger's time: it votes for no new block until its clock"
-            f" is put right"
+            f"this node's clock is {seconds(off_ms)} ahead of the ledger's time; the node will "
+            "not vote for new blocks until its clock is corrected"
         )
     return (
-        f"this node's clock is {seconds(-off_ms)} behind the ledger's time. If the clock is wrong, put it right. If it is right, other"
-        f" clocks were ahead: the ledger's time goes on when clocks have reached {shown(final_time_ms)}, and until then only payments"
-        f" settle that are valid for longer than that"
+        f"this node's clock is {seconds(-off_ms)} behind the ledger's time. If the clock is "
+        "wrong, correct it. If it is right, other nodes' clocks were ahead: the ledger's time "
+        f"will not advance until clocks reach {shown(final_time_ms)}, and until then only "
+        "payments with a later deadline can settle"
     )
 
 
 def seconds(ms: int) -> str:
-    """ "600 s", or "0.8 s"."""
+    """Format a duration in seconds, such as "600 s" or "0.8 s"."""
     return f"{ms // 1000} s" if ms >= 10_000 else f"{ms // 1000}.{ms % 1000 // 100} s"
 
 
 def shown(time_ms: int) -> str:
-    """A moment in UTC to the second, as people write it."""
+    """Format a timestamp as a UTC date and time, to the second."""
     try:
         return datetime.fromtimestamp(time_ms // 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     except (ValueError, OverflowError, OSError):
-        return f"{time_ms} ms since 1970"  # beyond the year 9999
+        return f"{time_ms} ms since 1970"  # after the year 9999

@@ -1,7 +1,9 @@
-"""What one step of a node's core asks of the world. "Persist before send" is data here, not a habit.
+"""The effects that one step of the node's core asks the runtime to perform.
 
-`persist` is one atomic batch. `after_persist` leaves only when that batch and every earlier one is durable: votes, acknowledgements,
-answers that claim that something is kept. `immediate` has a narrower type, which admits only what is safe before that.
+The types enforce "persist before send". `persist` is one atomic write batch. Items in
+`after_persist` are released only when that batch and all earlier ones are durable; they include
+votes, acknowledgements and replies that claim something is stored. `immediate` has a narrower type,
+which admits only effects that are safe before then.
 """
 
 from collections.abc import Mapping
@@ -15,11 +17,12 @@ from tallystick.network.wire.reasons import RejectReason
 
 
 class DiskBatch(Struct, frozen=True):
-    """Rows to write at once, and the guard's record.
+    """An atomic batch of database writes, with an optional double-sign guard record.
 
-    The database write is synced, and holds the guard's record as a row of its own (`schema.GUARD`). Then the record is written to the
-    guard's file beside the vote key, which is synced within 0.1 s (`node.runtime.disk_writer`). `Persisted(token)` follows the two
-    writes and does not wait for that last sync: a start takes the newer of the two records.
+    The database write is synced and includes the guard's record as a row (`schema.GUARD`). The
+    record is then written to the guard file next to the vote key, which is synced within 0.1 s
+    (`node.runtime.disk_writer`). `Persisted(token)` follows both writes but does not wait for that
+    last sync, because startup uses the newer of the two records.
     """
 
     token: int
@@ -28,63 +31,82 @@ class DiskBatch(Struct, frozen=True):
 
 
 class Promise(Struct, frozen=True):
-    """A frame that claims something about this node's disk or key (vote, acknowledgement). Never before durability."""
+    """A frame that depends on this node's durable state, such as a vote or an acknowledgement. It
+    is sent only after the sync.
+    """
 
     to: NodeId | None
-    """None: every other member."""
+    """The recipient, or None for all other validators."""
     frame: bytes
 
 
 class Hearsay(Struct, frozen=True):
-    """A frame that claims nothing about this node: bodies signed by clients, requests, answers with certificates."""
+    """A frame that may be sent before the sync because it claims nothing about this node: client
+    transactions, requests and certified data.
+    """
 
     to: NodeId | None
     frame: bytes
 
 
 class CheckBodies(Struct, frozen=True):
-    """Check these raw transactions (decode, canonical, chain, digest, signatures); answer with `BodiesChecked(token)`."""
+    """Verify raw transactions (encoding, chain id, digest and signatures). The runtime responds
+    with `BodiesChecked(token)`.
+    """
 
     token: int
     bodies: tuple[bytes, ...]
     ids: tuple[BodyId, ...]
-    """The bodies' names, in their order: whoever asks had to know them, and hashing again would cost half of what decoding does."""
+    """The transactions' ids, in the same order. The caller already has them, and hashing again
+    would cost half as much as decoding.
+    """
 
 
 class Answer(Struct, frozen=True, gc=False):
-    """What became of one submitted transaction so far. `height` and `index` say where its receipt is, once final."""
+    """The current status of one submitted transaction. Once it is final, `height` and `index`
+    locate its receipt.
+    """
 
     state: str
-    """"refused", "received", "accepted", "final"; "pending" when a client stopped waiting before it was durable."""
+    """One of "refused", "received", "accepted" or "final", or "pending" if the client stopped
+    waiting before the transaction was durable.
+    """
     body_id: BodyId
     reason: RejectReason | None = None
     detail: str = ""
     height: int = 0
     index: int = 0
     holders: tuple[tuple[NodeId, bytes], ...] = ()
-    """(member, signature over `held_message`) once accepted."""
+    """(validator, signature of `held_message`) pairs, once the transaction is accepted."""
     batch: bytes = b""
     """Digest of the forwarded batch that the holders signed."""
     siblings: tuple[BodyId, ...] = ()
-    """The body ids of that batch, so that the client can recompute its digest."""
+    """The ids of all transactions in that batch, so that the client can recompute its digest."""
 
 
 class Reply(Struct, frozen=True):
-    """All transactions of one submission have reached the state that was waited for, or were refused."""
+    """The response to a submission, sent once each of its transactions has reached the requested
+    state or been refused.
+    """
 
     token: int
     answers: tuple[Answer, ...]
 
 
 class Readable(Struct, frozen=True):
-    """The certified ledger holds whatever was final anywhere when this read was asked for. It claims nothing about our disk:
-    what a quorum certified is final wherever it is lost."""
+    """Signals that a quorum read may proceed: the ledger contains every block that was final
+    anywhere when the read was requested.
+
+    This needs no sync, because a certified block stays final even if this node loses it.
+    """
 
     token: int
 
 
 class Halt(Struct, frozen=True):
-    """Our own broken invariant, or a safety alarm: sign nothing more, write the diagnosis, stop."""
+    """Stop signing, write the diagnosis and shut down, because of a violated invariant or a safety
+    alert.
+    """
 
     sentence: str
 
@@ -94,7 +116,7 @@ Outgoing: TypeAlias = Promise | Hearsay | CheckBodies | Reply | Readable | Halt
 
 
 class TraceEvent(Struct, frozen=True):
-    """One line of the story, in the words of the papers."""
+    """A structured trace event, named with the terminology of the consensus papers."""
 
     name: str
     facts: Mapping[str, object] = msgspec.field(default_factory=dict)
@@ -105,5 +127,5 @@ class Effects(Struct, frozen=True):
     after_persist: tuple[Outgoing, ...] = ()
     immediate: tuple[Immediate, ...] = ()
     deadline_ms: int | None = None
-    """The next moment at which `Tick` is wanted."""
+    """The time at which the next `Tick` is due."""
     trace: tuple[TraceEvent, ...] = ()

@@ -1,6 +1,8 @@
-"""Which engine orders this network's blocks: the genesis document says so, once and for ever.
+"""Creates the consensus engine that the genesis document specifies. The choice never changes for a
+network.
 
-Two engines are two classes behind one interface (`consensus.api`); nothing else in the node asks which one it is.
+Both engines implement `consensus.api.Engine`, so the rest of the node does not depend on which one
+is in use.
 """
 
 from typing import assert_never
@@ -26,7 +28,7 @@ CULPABLE = frozenset(
         "forged-statement",
     }
 )
-"""What the engine notes that no honest member sends."""
+"""Names of engine trace events that report a message which no honest validator would send."""
 
 
 def engine_of(
@@ -36,14 +38,17 @@ def engine_of(
     restored: api.Restored,
     now_ms: int,
 ) -> api.Engine:
-    """The member's engine as a start, or the end of an epoch, finds it; a bystander's for who does not vote in this one.
-    `OperationalError` when its record cannot be read."""
+    """Create the consensus engine at startup or at the start of an epoch. A node outside the
+    validator set gets a no-op engine.
+
+    Raises `OperationalError` if the engine's persisted record cannot be read.
+    """
     if setup.me not in setup.vote_keys:
         return Bystander(setup, restored, now_ms)
     try:
         return _engine_of(name, setup, crypto, restored, now_ms)
     except Refused as refused:
-        raise forgotten(f"the engine's record: {refused}") from None
+        raise forgotten(f"consensus record: {refused}") from None
 
 
 def _engine_of(
@@ -57,7 +62,7 @@ def _engine_of(
         case "pbft":
             return Pbft(setup, crypto, restored, now_ms)
         case "raft":
-            # Members must not wait equally long; nothing secret hangs on it.
+            # Validators need different election timeouts. The seed does not have to be secret.
             seed = setup.genesis_link + setup.me.to_bytes(2, "big") + now_ms.to_bytes(8, "big")
             return Raft(setup, crypto, restored, jitter_of(seed), now_ms)
         case _:

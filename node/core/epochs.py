@@ -1,7 +1,8 @@
-"""What a node forgets when an epoch ends, and what it tells its clients while it does not vote.
+"""Cleans up when an epoch ends, and refuses submissions while this node is a non-voter.
 
-Decided here: only the ledger and the waiting transactions are carried into the next epoch, and signatures of members that left do not
-count any more. Not here: the new engine (`replica`), when an epoch ends (`contracts.membership`).
+Only the ledger and pending transactions carry over into the next epoch. Signatures from validators
+that have left no longer count. `node.core.replica` creates the new engine, and
+`contracts.membership` decides when an epoch ends.
 """
 
 from tallystick.network.wire.reasons import RejectReason
@@ -15,11 +16,13 @@ from tallystick.node.core.pool.submissions import Submissions
 from tallystick.node.core.proposals.judging import Judging
 
 BYSTANDER_POLL_MS = 200
-"""How often a node that does not vote asks for final blocks."""
+"""How often a non-voter polls for final blocks."""
 
 
 def forget_epoch(ledger: Ledger, judging: Judging, pool: Mempool, forwarding: Forwarding) -> None:
-    """Drop the proposals of the old epoch, so that their transactions can be proposed again."""
+    """Discard the previous epoch's proposals so that their transactions can be proposed again, and
+    drop the signatures of validators that left.
+    """
     judging.view_entered()
     pool.put_back()
     for batch in forwarding.out.values():
@@ -29,10 +32,15 @@ def forget_epoch(ledger: Ledger, judging: Judging, pool: Mempool, forwarding: Fo
 
 
 def refuse_all(submit: Submit, submissions: Submissions) -> None:
-    """Refuse a whole submission, since this node does not vote and members take no transactions from it."""
+    """Refuse an entire submission, because validators do not accept transactions from a
+    non-voter.
+    """
     ids = body_ids(submit.bodies)
     submissions.begin(submit.token, submit.wait, ids)
     for index, each in enumerate(ids):
-        sentence = "This node does not vote in this epoch."
+        sentence = (
+            "This node is not a validator in the current epoch. Submit the transaction to another "
+            "node."
+        )
         answer = Answer("refused", each, RejectReason.NOT_READY, sentence)
         submissions.answer(submit.token, index, answer)

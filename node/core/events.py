@@ -1,4 +1,4 @@
-"""The closed union that a replica hears."""
+"""All event types that `Replica.handle` accepts."""
 
 from enum import IntEnum
 from typing import TypeAlias
@@ -11,20 +11,22 @@ from tallystick.network.wire.transactions import Transaction
 
 
 class Wait(IntEnum):
-    """What a client waits for."""
+    """The transaction state that a client waits for before it gets a response."""
 
     RECEIVED = 1
-    """This node's disk holds it."""
+    """The transaction is stored durably on this node."""
     ACCEPTED = 2
-    """f+1 members signed that they hold a durable copy."""
+    """f+1 validators have signed that they store it durably."""
     FINAL = 3
-    """It has its receipt."""
+    """The transaction is final and has a receipt."""
 
 
 class CheckedBody(Struct, frozen=True, gc=False):
-    """A transaction whose bytes and signatures are good, whatever the ledger will say of it.
+    """A transaction whose encoding and signatures are valid. It has not been checked against the
+    ledger state.
 
-    A struct, not a dataclass: one is made for every transaction, in a fifth of the time.
+    One is created for every transaction, so this is a struct, which is five times faster to
+    construct than a dataclass.
     """
 
     raw: bytes
@@ -32,11 +34,13 @@ class CheckedBody(Struct, frozen=True, gc=False):
     body_id: BodyId
     digest: TxDigest
     key: bytes
-    """account ‖ id (52 bytes): what it takes on the ledger. Kept, since it is looked up in a dozen places."""
+    """account ‖ id (52 bytes), the key that the transaction consumes on the ledger. Cached because
+    it is looked up often.
+    """
 
 
 class BadBody(Struct, frozen=True):
-    """A transaction that no honest node passes on."""
+    """A transaction that failed verification. An honest node never forwards one."""
 
     body_id: BodyId
     reason: RejectReason
@@ -55,14 +59,16 @@ class PeerDown(Struct, frozen=True):
 
 
 class PeerFrame(Struct, frozen=True):
-    """One frame of an authenticated peer; its bytes may still be hostile."""
+    """A frame from an authenticated peer. Its content is untrusted."""
 
     peer: NodeId
     frame: bytes
 
 
 class Submit(Struct, frozen=True):
-    """A client hands in transactions. `participant` None: the principal may submit for anybody."""
+    """A client submits transactions. If `participant` is None, the principal may submit for any
+    bank.
+    """
 
     token: int
     bodies: tuple[bytes, ...]
@@ -71,46 +77,54 @@ class Submit(Struct, frozen=True):
 
 
 class ClientGone(Struct, frozen=True):
-    """Nobody waits for this submission any more; the work itself goes on."""
+    """The client has stopped waiting for a submission. Its transactions are still processed."""
 
     token: int
 
 
 class ReadAtQuorum(Struct, frozen=True):
-    """A reader wants the certified ledger to hold whatever was final anywhere when he asked; `ClientGone` ends it, too."""
+    """A reader waits until the ledger contains every block that was final anywhere at the time of
+    the request. `ClientGone` cancels it.
+    """
 
     token: int
 
 
 class HandOver(Struct, frozen=True):
-    """An operator, or a node that is about to stop, wants another member to lead: `to`, or whoever suits best."""
+    """The operator, or a node that is shutting down, requests a leadership transfer to validator
+    `to`, or to the best candidate if it is None.
+    """
 
     to: NodeId | None = None
 
 
 class BodiesChecked(Struct, frozen=True):
-    """The verifier pool's answer to `CheckBodies`, in its order."""
+    """The results of a `CheckBodies` effect, in the same order as its transactions."""
 
     token: int
     verdicts: tuple[BodyVerdict, ...]
 
 
 class Persisted(Struct, frozen=True):
-    """The batch of this token, and every earlier one, is durable."""
+    """The write batch with this token, and every earlier batch, is durable."""
 
     token: int
 
 
 class Forget(Struct, frozen=True):
-    """Old rows are durable in an archive, or needed by nobody: they become these (None: none), with this step's."""
+    """Prune old rows that are archived or no longer needed. `pairs` is applied with this step's
+    writes, and None deletes a row.
+    """
 
     pairs: dict[bytes, bytes | None]
     read_at: int
-    """Height of the last final block as they were read."""
+    """Height of the last final block when the rows were read."""
 
 
 class ClockSet(Struct, frozen=True):
-    """The machine's clock shows `ahead_ms` more than the `now_ms` of this and the next events; 0 at the start."""
+    """The wall clock is now `ahead_ms` ahead of `now_ms`, for this and all later events. The
+    initial offset is 0.
+    """
 
     ahead_ms: int
 

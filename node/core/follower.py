@@ -1,7 +1,8 @@
-"""A node that reads only: it follows certified blocks, executes each again, and compares. It has no key and says nothing but
-questions on the catch-up channel.
+"""The core of an observer: a read-only node that fetches certified blocks, re-executes them and
+compares the results.
 
-A certified result that differs from its own execution halts it with the evidence; it never serves an unverified byte.
+An observer has no vote key and sends only requests on the catch-up channel. If a certified result
+differs from its own, it halts and reports the difference. It never serves unverified data.
 """
 
 from dataclasses import replace
@@ -37,14 +38,16 @@ from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.step import Step
 
 POLL_MS = 200
-"""How long to wait after an answer that brought nothing new."""
+"""How long to wait before polling again after a response with no new blocks."""
 
 TICK_MS_MIN = 20
-"""Without peers, or while blocks are checked, nothing is gained by looking more often."""
+"""Minimum interval between ticks. Faster ticks are useless while there are no peers or blocks are
+being verified.
+"""
 
 
 class Follower:
-    """An observer's core, of the same shape as `Replica`."""
+    """The state machine of an observer, with the same interface as `Replica`."""
 
     def __init__(
         self,
@@ -70,7 +73,9 @@ class Follower:
         self._moments = Moments.of(me, self.ledger.members.ids, self.ledger.height, now_ms)
 
     def handle(self, event: Event, now_ms: int) -> Effects:
-        """Hear one event; a certified result that is not ours is reported as `Halt`."""
+        """Process one event and return its effects. A mismatch with a certified result is reported
+        as `Halt`.
+        """
         step = Step()
         if self.halted is not None:
             return Effects()
@@ -142,12 +147,12 @@ class Follower:
 
     @property
     def leads(self) -> bool:
-        """An observer leads nobody."""
+        """Always False, because an observer is never the leader."""
         return False
 
     @property
     def has_room(self) -> bool:
-        """An observer takes no transactions."""
+        """Always False, because an observer does not accept transactions."""
         return False
 
     def status(self) -> NodeStatus:

@@ -1,4 +1,4 @@
-"""What nodes say outside consensus: bodies and who holds them, and final blocks for whoever lacks them."""
+"""Peer messages outside consensus: transaction forwarding, block catch-up and snapshot download."""
 
 from typing import Annotated, TypeAlias
 
@@ -18,19 +18,23 @@ Raw = Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
 Id = Annotated[BodyId, Meta(min_length=32, max_length=32)]
 
 
-# -- bodies ------------------------------------------------------------------------------------------------------------
+# -- Transactions ----------------------------------------------------------------------------------
 
 
 class Forward(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
-    """The sender's clients handed these in, or have waited for long: hold them until they are ordered."""
+    """Forwards new or long-pending transactions, which the receiver should store until they are
+    ordered.
+    """
 
     bodies: Annotated[tuple[Raw, ...], Meta(min_length=1, max_length=bounds.BODIES_PER_FRAME_MAX)]
     sign: bool = True
-    """Say with a signature that you have a durable copy of all of them: somebody waits for that."""
+    """If True, a client is waiting, and the receiver should sign a `Held` message once all of the
+    transactions are durable.
+    """
 
 
 class Held(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """The sender has a durable copy of every transaction of the batch."""
+    """A signed confirmation that the sender has a durable copy of every transaction in a batch."""
 
     batch: Hash
     signature: SignatureBytes
@@ -48,11 +52,11 @@ BodyMessage: TypeAlias = Forward | Held | AskBodies | GiveBodies
 BODY_MESSAGE: Codec[BodyMessage] = Codec(BodyMessage, bytes_max=bounds.BODIES_FRAME_BYTES_MAX)
 
 
-# -- catching up -------------------------------------------------------------------------------------------------------
+# -- Catch-up --------------------------------------------------------------------------------------
 
 
 class AskBlocks(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
-    """Final blocks from this height on, as many as fit."""
+    """Requests final blocks starting at `height`, as many as fit in one response."""
 
     height: U64
 
@@ -64,18 +68,20 @@ class FinalBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class Blocks(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """A run of final blocks; the certificate is over the last one. Empty: the sender has none from there on."""
+    """A range of final blocks, with a certificate for the last one. Empty if the sender has no
+    blocks at the requested height.
+    """
 
     height: U64
-    """What was asked for."""
+    """The requested height."""
     final_height: U64
-    """Where the sender stands: a claim, never a target."""
+    """The sender's last final height. This is unverified and is never used as a catch-up target."""
     blocks: Annotated[tuple[FinalBlock, ...], Meta(max_length=2 * bounds.CATCH_UP_BLOCKS_MAX)]
     certificate: Certificate | None
 
 
 class AskBlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
-    """An uncommitted ancestor that the sender lacks."""
+    """Requests a non-final ancestor block that the sender is missing."""
 
     link: Hash
 
@@ -84,29 +90,35 @@ class GiveBlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     data: Annotated[bytes, Meta(max_length=bounds.CONSENSUS_MESSAGE_BYTES_MAX)]
 
 
-# -- joining from a snapshot -------------------------------------------------------------------------------------------
+# -- Joining from a snapshot -----------------------------------------------------------------------
 
 
 class AskHorizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
-    """Where would a ledger begin that is joined from you?"""
+    """Requests the receiver's pruning boundary, where a ledger downloaded from it would start."""
 
 
 class GiveHorizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
-    """The sender's own horizon, and the steps to the epoch of the block above it. None: from genesis."""
+    """The sender's pruning boundary, or None if it is unpruned, with the epoch transitions that
+    lead to the first block above it.
+    """
 
     horizon: Horizon | None
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
 
 
 class AskOutlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
-    """Final blocks without their transactions, from `height` to `last` at most, as many as fit."""
+    """Requests block outlines from `height` up to at most `last`, as many as fit in one
+    response.
+    """
 
     height: U64
     last: U64
 
 
 class BlockOutline(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What a block decided, and not what it was asked. Every byte is covered by its link (`outlines.check_outline`)."""
+    """A block's header, result and outcomes, without most of its transactions. The block hash
+    covers all of it (see `check_outline`).
+    """
 
     header: Header
     result: Result
@@ -115,37 +127,47 @@ class BlockOutline(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
         Meta(max_length=bounds.BLOCK_OUTCOMES_MAX),
     ]
     alone: Annotated[tuple[Raw, ...], Meta(max_length=bounds.BLOCK_TRANSACTIONS_MAX)]
-    """The transactions that took no id, in their order: until their deadlines they may not be ordered again, and no
-    outcome names a deadline."""
+    """The transactions that did not consume an id, in order. They cannot be ordered again until
+    their deadlines, which the outcomes do not include.
+    """
 
 
 class Outlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
-    """A run of outlines; empty: the sender has no final block from there on. The certificate is over the last one; None
-    where that is the `last` which was asked for and a later block's certificate covers it."""
+    """A range of block outlines. Empty if the sender has no final block at the requested height.
+
+    The certificate is for the last block. It is None if that block is the requested `last` and is
+    covered by a later block's certificate.
+    """
 
     height: U64
-    """What was asked for."""
+    """The requested height."""
     final_height: U64
     blocks: Annotated[tuple[BlockOutline, ...], Meta(max_length=2 * bounds.CATCH_UP_BLOCKS_MAX)]
     certificate: Certificate | None
     opens: EpochMembers | None
-    """Who votes in the epoch that the last block opens, if it closes one."""
+    """The next validator set, if the last block closes an epoch."""
 
 
 class AskState(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
-    """Chunk `number` of the state after block `height`; 0 and 0: of the last final block, from the beginning."""
+    """Requests chunk `number` of the state after block `height`. If both are 0, requests the first
+    chunk of the state after the last final block.
+    """
 
     height: U64
     number: U64
 
 
 class StateChunk(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
-    """Some rows of accounts, records and windows' entries, each once, in the sender's order."""
+    """One chunk of a state snapshot: rows of accounts, records and expiry windows, each sent once,
+    in the sender's order.
+    """
 
     height: U64
     number: U64
     certificate: Certificate | None
-    """Over that block, with chunk 0, which has no rows of the state, but says which entries of windows have gone."""
+    """The block's certificate, sent with chunk 0. That chunk has no state rows, but says which
+    window entries have been pruned.
+    """
     rows: Annotated[
         tuple[
             tuple[
@@ -160,22 +182,28 @@ class StateChunk(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class StateGone(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
-    """The sender does not hold that state (any more): begin anew, here or elsewhere."""
+    """The sender does not have the requested state snapshot. The receiver must restart the download
+    from this peer or another.
+    """
 
     height: U64
 
 
 class NotNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
-    """Settling comes first: ask again after so long."""
+    """The sender is rate-limiting snapshot requests to prioritize settlement. Retry after
+    `wait_ms`.
+    """
 
     wait_ms: Annotated[int, Meta(ge=0, le=60_000)]
 
 
 class BelowSnapshot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
-    """An answer to `AskBlocks` and `AskOutlines`: the sender has what was asked for from `whole_from` on only."""
+    """A response to `AskBlocks` or `AskOutlines`: the sender has the requested data only from
+    height `whole_from` onward.
+    """
 
     height: U64
-    """What was asked for."""
+    """The requested height."""
     whole_from: U64
 
 

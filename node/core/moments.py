@@ -1,4 +1,8 @@
-"""Remembers since when a node's peers are down, its disk is slow and final blocks are missing. Not here: what follows from that (`stalls`)."""
+"""Tracks how long peers have been disconnected, disk writes have been pending and final blocks have
+been missing.
+
+`node.core.stalls` uses these times to explain a stall.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -8,15 +12,17 @@ from tallystick.network.wire.ids import NodeId
 
 @dataclass(slots=True)
 class Moments:
-    """Since when something lasts, in `now_ms`."""
+    """The start times of ongoing stall conditions, measured in `now_ms`."""
 
     me: NodeId
     began_at_height: int
-    """The last final height that this process found on its disk."""
+    """The last final height that this process found on disk at startup."""
     down_since_ms: dict[NodeId, int]
-    """Every other member that is not connected; since our start, if it never was."""
+    """When each disconnected validator went down, or our start time if it never connected."""
     disk_since_ms: int | None = None
-    """Since when nothing has become durable though something waits for it; None: nothing waits."""
+    """The time since which writes have been pending without any becoming durable. None if no write
+    is pending.
+    """
     behind_since_ms: int = 0
 
     @classmethod
@@ -27,14 +33,16 @@ class Moments:
         self.down_since_ms.pop(peer, None)
 
     def down(self, peer: NodeId, now_ms: int) -> None:
-        """`peer`: a member."""
+        """Record that the validator `peer` has disconnected."""
         self.down_since_ms[peer] = now_ms
 
     def handed_over(self, now_ms: int) -> None:
-        """A batch is on its way to the disk."""
+        """Record that a write batch was passed to the disk writer."""
         if self.disk_since_ms is None:
             self.disk_since_ms = now_ms
 
     def durable(self, now_ms: int, more: bool) -> None:
-        """A batch is on the disk; `more` are not."""
+        """Record that a write batch became durable. `more` is True if other batches are still
+        pending.
+        """
         self.disk_since_ms = now_ms if more else None

@@ -1,6 +1,6 @@
-"""The connected peers: all, the members among them, and those that may have final blocks.
+"""Tracks the connected peers, which of them are validators, and which may have final blocks.
 
-The lists are kept and not computed when they are read, since that happens after every event.
+The lists are updated when connections change, because they are read after every event.
 """
 
 from collections.abc import Iterable
@@ -10,14 +10,16 @@ from tallystick.network.wire.ids import NodeId
 
 
 class Peers:
-    """The connected peers, observers among them."""
+    """The connected peers, including observers."""
 
     def __init__(self) -> None:
         self.up: set[NodeId] = set()
         self.members: list[NodeId] = []
-        """Connected members, ascending."""
+        """Ids of the connected validators, ascending."""
         self.sources: list[NodeId] = []
-        """Connected members of any epoch, ascending: they may have final blocks."""
+        """Ids of the connected validators of any epoch, ascending. These peers may have final
+        blocks.
+        """
         self._ids: frozenset[NodeId] = frozenset()
 
     def came(self, peer: NodeId) -> None:
@@ -29,7 +31,7 @@ class Peers:
         self._sort()
 
     def epoch_of(self, members: Iterable[NodeId]) -> None:
-        """Take over the members of a new epoch."""
+        """Switch to the validator set of a new epoch."""
         self._ids = frozenset(members)
         self._sort()
 

@@ -1,4 +1,6 @@
-"""What the core needs of the world. `node.compose` is the only place where these meet their adapters."""
+"""The interfaces that the core requires from its environment. Only `node.compose` binds them to
+implementations.
+"""
 
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
@@ -7,68 +9,90 @@ from typing import Protocol
 from tallystick.network.wire.ids import NodeId
 
 Pairs = dict[bytes, bytes | None]
-"""Rows to write, by key; None deletes."""
+"""Rows to write, by key. None marks a deletion."""
 
 
 class Store(Protocol):
-    """A sorted key-value store with one writer. Reads see every batch handed over so far, durable or not."""
+    """A sorted key-value store with a single writer. Reads see every staged batch, whether or not
+    it is durable.
+    """
 
     def get(self, key: bytes) -> bytes | None: ...
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Of these keys, all of one table, such as surely have no row: many at once, for little. The others may have one: `get` says."""
+        """Return those of `keys` that definitely have no row, using a cheap bulk check.
+
+        All keys must be in one table. The remaining keys may or may not have a row; use `get` to
+        find out.
+        """
         ...
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """The rows of some of these keys, all of one table, by key: such as can be had many at once, for less. The others may have one, too."""
+        """Return the rows that can be read cheaply in bulk for `keys`, which must be in one table.
+        Keys missing from the result may still have a row.
+        """
         ...
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs whose key begins with `prefix`: ascending in the tables named by height; each once, in no order that
-        anything may rest on, in the others, whose names a sealed store hides."""
+        """Yield each key-value pair whose key starts with `prefix`.
+
+        Tables keyed by height are returned in ascending order. The order of other tables is
+        unspecified, because an encrypted store hides their keys.
+        """
         ...
 
     def stage(self, pairs: Mapping[bytes, bytes | None]) -> None:
-        """Make the pairs of a batch readable at once (None deletes), before they are durable.
+        """Make a write batch visible to reads before it is durable. None marks a deletion.
 
-        The core stages a batch before it returns it in `Effects.persist`; the driver hands the same batch to the writer.
+        The core stages a batch before returning it in `Effects.persist`, and the driver then passes
+        the same batch to the disk writer.
         """
         ...
 
 
 class VoteSigner(Protocol):
-    """The node's Ed25519 vote key. The guard has been asked before."""
+    """Signs with the node's Ed25519 vote key. Callers consult the double-sign guard first."""
 
     @property
     def node(self) -> NodeId: ...
 
     def sign(self, message: bytes) -> bytes:
-        """64 bytes."""
+        """Return the 64-byte signature of `message`."""
         ...
 
 
 class CheckpointSigner(Protocol):
-    """The node's BLS key. What it signs follows from the certified ledger, and has been kept before it leaves."""
+    """Signs checkpoints with the node's BLS key. The signed content derives from the certified
+    ledger, and each share is persisted before it is sent.
+    """
 
     @property
     def public_key(self) -> bytes:
-        """48 bytes. It signs only while the epoch's members have it."""
+        """The 48-byte public key. The node signs only while this key is in the current validator
+        set.
+        """
         ...
 
     def sign(self, message: bytes) -> bytes:
-        """96 bytes, the same for the same message."""
+        """Return the deterministic 96-byte signature of `message`."""
         ...
 
 
 class GuardRecord(Protocol):
-    """The double-sign guard's record, kept beside the key and apart from the database, which has the same one durable first."""
+    """The copy of the double-sign guard's record that is stored next to the vote key. The
+    database's copy becomes durable first.
+    """
 
     def read(self) -> bytes | None:
-        """The last record, None if there never was one. After a power failure it may be older than the database's."""
+        """Return the latest record, or None if none was ever written. After a power failure, it may
+        be older than the database's copy.
+        """
         ...
 
 
 class VerifyVote(Protocol):
-    """Ed25519 in production; something faster with the same contract in the simulator."""
+    """Verifies a vote signature. Production uses Ed25519, and the simulator uses a faster
+    equivalent.
+    """
 
     def __call__(self, key: bytes, message: bytes, signature: bytes, /) -> bool: ...

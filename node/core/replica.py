@@ -1,7 +1,8 @@
-"""One member bank's node without I/O: event in, effects out.
+"""The state machine of a validator node: it takes events and returns effects, with no I/O.
 
-Decided here: who hears which event, how the engine's wishes become effects, and that the node signs nothing after one of its own invariants
-was broken. "Persist before send": promises leave when the step's batch is durable, and the engine hears its own only then.
+It routes events to components, translates the consensus engine's effects, and stops signing after
+any invariant is violated. It enforces "persist before send": votes and acknowledgements are sent
+only once the step's write batch is durable, and the engine receives its own votes only then.
 """
 
 from typing import assert_never
@@ -68,7 +69,9 @@ from tallystick.node.core.telling import status_of, tell_clock
 
 
 class Replica:
-    """A member. `handle` never blocks, never reads a clock, and raises `InvariantError` only."""
+    """A validator node's state machine. `handle` never blocks, never reads a clock, and raises only
+    `InvariantError`.
+    """
 
     def __init__(
         self,
@@ -99,7 +102,7 @@ class Replica:
         self._later: dict[bytes, bytes | None] = {}
         self._catch_up_checks: dict[int, list[CheckedBody | None]] = {}
         self._send_on_ms = now_ms + SEND_ON_MS
-        self._quiet_until_ms = 0  # until then only events and the engine's deadline bring work
+        self._quiet_until_ms = 0  # no timer other than the engine's fires before this
         self._token = self._arrived = 0
         self._started = False
         self._store = store
@@ -108,10 +111,12 @@ class Replica:
         self._crypto = restoring.Crypto(signer, verify)
         self._begin(restoring.restored(self.ledger, self.judging, guard), now_ms)
 
-    # -- the one entry -------------------------------------------------------------------------------------------------
+    # -- Entry point -------------------------------------------------------------------------------
 
     def handle(self, event: Event, now_ms: int) -> Effects:
-        """Hear one event. A broken invariant of ours is reported as `Halt`; afterwards nothing is signed any more."""
+        """Process one event and return its effects. A violated invariant is reported as `Halt`,
+        after which nothing is signed.
+        """
         step = self._step = Step(later=self._later)
         if self.halted is not None:
             return Effects()
@@ -139,7 +144,7 @@ class Replica:
         return step.effects(token, min(self._engine.deadline_ms, self._quiet_until_ms))
 
     def _begin(self, restored: api.Restored, now_ms: int) -> None:
-        """Start the consensus engine for the epoch that the ledger is in."""
+        """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
         self._epoch, self._work = ledger.members.epoch, (0, 0, 0)
         self.moments = Moments.of(self.me, ledger.members.ids, ledger.height, now_ms)
@@ -149,7 +154,9 @@ class Replica:
         self._engine = engine_of(engine, setup, self._crypto, restored, now_ms)
 
     def _turn_epoch(self, now_ms: int) -> None:
-        """Replace the engine once an epoch's last block is final. The new one has not signed anything yet."""
+        """Replace the consensus engine once an epoch's last block is final. The new engine starts
+        with no signed statements.
+        """
         step = self._step
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
@@ -163,7 +170,7 @@ class Replica:
 
     @property
     def votes(self) -> bool:
-        """Whether this node is a member in the present epoch."""
+        """True if this node is a validator in the current epoch."""
         return self.me in self.ledger.members.vote_keys
 
     def _start(self, now_ms: int) -> None:
@@ -173,7 +180,9 @@ class Replica:
         self._drive(api.Tick(), now_ms)
 
     def _dispatch(self, event: Event, now_ms: int) -> bool:
-        """Hand the event to whoever handles it. Returns whether anything but the engine may have changed: after most votes, nothing has."""
+        """Dispatch an event to its handler. Return whether any state outside the engine may have
+        changed, which is not the case after most votes.
+        """
         match event:
             case PeerFrame(peer, frame):
                 return self._on_frame(peer, frame, now_ms)
@@ -215,7 +224,9 @@ class Replica:
         return True
 
     def _after(self, now_ms: int) -> None:
-        """Do what the last event has made possible: judge waiting blocks, forward, serve readers, ask peers for what is missing."""
+        """Run the follow-up work for an event: retry validations, forward transactions, serve
+        readers and request missing data.
+        """
         batches, judging = self._batches, self.judging
         if batches.arrived:
             judging.came(batches.arrived)
@@ -224,7 +235,7 @@ class Replica:
                 self._retry_judging(now_ms)
         target = self.catch_up.target
         if target is not None and self.catch_up.behind and target.link in self.ledger.layers:
-            self._retry_judging(now_ms)  # its leader has sent us the block that we were to fetch
+            self._retry_judging(now_ms)  # the leader has sent the block we were about to fetch
         while (work := self.intake.raises.work(self._engine)) != self._work:
             self._work = work
             self._drive(api.WorkWaiting(*work), now_ms)
@@ -282,9 +293,9 @@ class Replica:
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
         asked = [self._drive(api.Heard(self.me, message), now_ms) for message in durable.own]
-        return any(asked) or bool(durable.received) or not self.votes  # who only follows asks on
+        return any(asked) or bool(durable.received) or not self.votes  # a non-voter keeps polling
 
-    # -- peers ---------------------------------------------------------------------------------------------------------
+    # -- Peers -------------------------------------------------------------------------------------
 
     def _on_frame(self, peer: NodeId, frame: bytes, now_ms: int) -> bool:
         try:
@@ -294,7 +305,7 @@ class Replica:
             elif peer not in self.ledger.members.vote_keys:
                 self._step.note("observer-off-its-channel", peer=peer)
             elif not self.votes:
-                pass  # nothing is signed, so nothing is heard but final blocks
+                pass  # a non-voter processes only final blocks
             elif channel is Channel.CONSENSUS:
                 return self._drive(api.Heard(peer, payload), now_ms)
             elif channel is Channel.BODIES:
@@ -318,11 +329,13 @@ class Replica:
             case asked:
                 ahead = isinstance(asked, AskBlocks) and asked.height > self.ledger.height + 1
                 if ahead and peer in self.ledger.members:
-                    self.catch_up.hint(peer, now_ms)  # it has blocks that we lack
+                    self.catch_up.hint(peer, now_ms)  # it has blocks that we are missing
                 self._served.answer(asked, peer, self.ledger, self.judging, now_ms, self._step)
 
     def _check_for_catch_up(self, bodies: tuple[bytes, ...], now_ms: int) -> None:
-        """Have the signatures of a run of missed blocks checked, but for those of transactions that are in the pool: they have been."""
+        """Request signature verification for the transactions of fetched blocks, skipping those
+        that are in the mempool and thus already verified.
+        """
         known, raws, ids = looked_up(bodies, self.pool)
         if not raws:
             return self._caught_up(known, (), now_ms)
@@ -340,15 +353,17 @@ class Replica:
         certificate = self.ledger.blocks.certificate
         if applied and certificate is not None:
             if not self.votes:
-                self.catch_up.poll(now_ms)  # there may be more
+                self.catch_up.poll(now_ms)  # there may be more blocks
             self._drive(api.CaughtUp(certificate), now_ms)
 
-    # -- the engine ----------------------------------------------------------------------------------------------------
+    # -- Consensus engine --------------------------------------------------------------------------
 
     def _drive(self, event: api.Event, now_ms: int) -> bool:
-        """Give the engine an event, and carry out what it asks for. Returns False if it asks for nothing."""
+        """Deliver an event to the consensus engine and perform the resulting effects. Return False
+        if there were none.
+        """
         events, asked = [event], False
-        for each in events:  # answers join them
+        for each in events:  # responses are appended during iteration
             for effect in self._engine.handle(each, now_ms):
                 asked = True
                 if (answer := self._carry_out(effect, now_ms)) is not None:
@@ -377,7 +392,8 @@ class Replica:
             case api.KeepRecord(record):
                 step.pairs[schema.ENGINE] = record
             case api.KeepBlock(block):
-                # A vote says that we keep the bodies, too; a client may have handed one in a moment ago.
+                # A vote implies that we store the block's transactions too, and a client may have
+                # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
                 self.judging.hold(block.link, content_of(block), needed=True)
                 if block.height > self.ledger.height:
@@ -407,7 +423,8 @@ class Replica:
             case api.Anomaly(sentence, halt):
                 step.note("alarm", sentence=sentence)
                 if halt:
-                    self.halted = sentence  # the engine signs nothing more; so must this say
+                    # the engine has stopped signing, so the replica must too
+                    self.halted = sentence
                     step.halt(sentence)
             case _:
                 assert_never(effect)
@@ -420,7 +437,9 @@ class Replica:
         return self._try_locally(now_ms)
 
     def _try_locally(self, now_ms: int) -> api.Event | None:
-        """Apply a certified block that we hold with all its ancestors, though we did not vote for it. None if something is missing."""
+        """Finalize a certified block that we did not vote for, if we have it and all its ancestors.
+        Return None if anything is missing.
+        """
         target = self.catch_up.target
         if target is None or target.height <= self.ledger.height:
             return None
@@ -430,7 +449,9 @@ class Replica:
         return api.CaughtUp(target)
 
     def _served_fairly(self, link: Link, certificate: Certificate, now_ms: int) -> api.Event | None:
-        """Apply a block that votes have made final. Returns an event for the engine if its leader has passed over waiting payments too often."""
+        """Apply a block that votes have finalized. Return a censorship event for the engine if the
+        leader has skipped pending payments too often.
+        """
         served = self.fairness.served_by(self.ledger.layers[link].bodies)
         self._became_final([self.ledger.apply(link, certificate)], now_ms, voted=True)
         return None if served is None else self.fairness.passed_over(served, self._engine)
@@ -446,29 +467,36 @@ class Replica:
         if self.ledger.height % 64 == 0:
             self._step.pairs.update(restoring.no_longer_pending(self.ledger))
 
-    # -- questions -----------------------------------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------------
 
     def _wakes_ms(self) -> int:
-        """The next moment at which there is something to do without any event, beside the engine's own deadline. A duty that is left out
-        is done late, without an error: `tests/unit/core/test_waking.py` looks for that."""
+        """Return the next time at which a timer other than the engine's is due.
+
+        A timer that is omitted here fires late without any error. `tests/unit/core/test_waking.py`
+        checks for that.
+        """
         waits = (
             self._send_on_ms,
             self._batches.forwarding.deadline_ms,
             self.reads.deadline_ms if self.reads.waits else None,
-            self.judging.deadline_ms if self.peers.members else None,  # else nobody to ask
+            # only if there is a peer to ask
+            self.judging.deadline_ms if self.peers.members else None,
             self.catch_up.deadline_ms if self.peers.sources and self.catch_up.wants else None,
         )
         return min([each for each in waits if each is not None])
 
     @property
     def has_room(self) -> bool:
-        """Whether clients' requests for many transactions are taken now."""
+        """True if the node currently has capacity for large client submissions."""
         return self.votes and self.intake.clients.has_room
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, or may: False once we follow another member's lead, and False without a quorum, since nobody
-        could take over then."""
+        """True if this node is the leader or may become it.
+
+        False while it follows another leader, and False without a quorum, because no other
+        validator could take over then.
+        """
         engine = self._engine.status()
         connected = len(self.peers.members) + 1 >= self.ledger.members.quorum
         return connected and (engine.leader == self.me or not engine.active)

@@ -1,9 +1,15 @@
-"""What a start finds on disk, and what the engine is told of it.
+"""Loads the consensus state from disk at startup and checks that it is safe to vote from.
 
-Decided here: a guard beside the key that is ahead of the database's copy means a disk that was rolled back or replaced, and
-the node refuses to vote. So it does when the copy lacks what the guard remembers, which makes it another node's, and when the
-engine's record is gone that every COMMIT rests on. A guard that is behind only means a crash between the two writes: it catches
-up before anything leaves.
+The node refuses to vote in three cases:
+
+- The guard file next to the key is ahead of the database's copy, so the disk was rolled back or
+  replaced.
+- The database's copy lacks statements that the guard file records, so the database belongs to
+  another node.
+- The engine's record, on which every COMMIT depends, is missing.
+
+A guard file that is behind the database only indicates a crash between the two writes. It is
+updated before any message is sent.
 """
 
 from tallystick.consensus import api
@@ -18,7 +24,9 @@ from tallystick.node.core.proposals.judging import Judging
 
 
 class Crypto:
-    """The engine's signatures: our vote key, and whatever checks the others'."""
+    """Provides the consensus engine with signing by our vote key and verification of other
+    validators' signatures.
+    """
 
     __slots__ = ("sign", "verify")
 
@@ -28,7 +36,7 @@ class Crypto:
 
 
 def setup_of(ledger: Ledger, me: NodeId) -> api.Setup:
-    """Who votes about what, from the genesis document."""
+    """Build the engine's configuration from the genesis document and the current validator set."""
     parameters = ledger.genesis.parameters
     timing = api.Timing(
         parameters.view_timeout_ms, parameters.view_timeout_ms_max, parameters.idle_block_ms
@@ -49,21 +57,23 @@ def setup_of(ledger: Ledger, me: NodeId) -> api.Setup:
 
 
 def restored(ledger: Ledger, judging: Judging, guard: GuardRecord) -> api.Restored:
-    """The engine's part of the database. `OperationalError` when it is not what this key's votes rest on. Uncommitted blocks
-    go to `judging` too."""
+    """Load the engine's persisted state, and pass its non-final blocks to `judging` as well.
+
+    Raises `OperationalError` if the database is inconsistent with what this key has signed.
+    """
     store = ledger.store
     record, in_database = store.get(schema.ENGINE), store.get(schema.GUARD)
     if fault := guard_fault(ledger.members.epoch, guard.read(), in_database, record):
         raise OperationalError(
-            f"{fault}. The node must not vote from it under this id: put its own newest database back, or bring the bank back"
-            f" under its spare id"
+            f"{fault}. The node must not vote under this id with this database. Restore the "
+            "node's own latest database, or rejoin under the bank's spare id"
         )
     blocks: list[api.Block] = []
     for key, value in store.scan(schema.PENDING):
         try:
             data = BLOCK_DATA.decode(value)
         except Refused as refused:
-            raise forgotten(f"block {key[1:].hex()}, kept before a vote: {refused}") from None
+            raise forgotten(f"block {key[1:].hex()}, stored before a vote: {refused}") from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
             judging.hold(Link(key[1:]), data, needed=True)
             blocks.append(block_of(data))
@@ -80,48 +90,66 @@ def restored(ledger: Ledger, judging: Judging, guard: GuardRecord) -> api.Restor
 def guard_fault(
     epoch: int, beside_key: bytes | None, in_database: bytes | None, engine: bytes | None
 ) -> str | None:
-    """Why this is not the database that a key has signed from in this epoch, with all that it kept; None if it is. Given are the
-    guard's records beside the key and in the database, and the engine's. `OperationalError` when one cannot be read."""
+    """Return the reason why the database is inconsistent with what the vote key has signed in this
+    epoch, or None if it is consistent.
+
+    The arguments are the guard's record from the file next to the key, its copy in the database,
+    and the engine's record. Raises `OperationalError` if a guard record cannot be decoded.
+    """
     if _sequence(beside_key) > 0 and in_database is None:
         return (
-            "this key has signed, and the database knows of nothing. Look first whether `data` names the node's own folder and its"
-            " disk is mounted. If so, the double-sign guard is ahead of the database: it was replaced or lost"
+            "this key has signed before, but the database has no record of it. First check "
+            "that `data` points to this node's own directory and that its disk is mounted. If "
+            "so, the double-sign guard is ahead of the database, which was replaced or lost"
         )
     if _sequence(beside_key) > _sequence(in_database):
-        return "the double-sign guard is ahead of the database: it was set back, replaced or lost"
+        return (
+            "the double-sign guard is ahead of the database, which was rolled back, replaced or "
+            "lost"
+        )
     if in_database is None:
         return None
     known = Guard(epoch, in_database)
     if beside_key is not None and not known.follows(beside_key):
-        return "the database lacks what the double-sign guard remembers: it is another node's"
+        return (
+            "the database lacks statements that the double-sign guard has recorded, so it belongs "
+            "to another node"
+        )
     if engine is None and known.committed:
-        return "the database has lost the engine's record, on which its COMMITs rest"
+        return "the database has lost the consensus record on which this node's COMMIT votes depend"
     return None
 
 
 def no_longer_pending(ledger: Ledger) -> dict[bytes, bytes | None]:
-    """Rows of blocks that were kept before a vote and are final, or beaten, by now."""
+    """Return deletions for the blocks that were persisted before a vote and have since been
+    finalized or superseded.
+    """
     rows = list(ledger.store.scan(schema.PENDING))
     final = ledger.height
     return {key: None for key, data in rows if BLOCK_DATA.decode(data).header.height <= final}
 
 
 def next_epoch(ledger: Ledger, guard: bytes | None) -> api.Restored:
-    """What an engine of the epoch that has just begun is told: nothing was said in it yet. `guard`: its newest record."""
+    """Return the initial engine state for a new epoch, in which nothing has been signed yet.
+    `guard` is the guard's latest record.
+    """
     return api.Restored(None, guard, ledger.blocks.certificate, ledger.height, ledger.link, ())
 
 
 def guard_to_repeat(ledger: Ledger, guard: GuardRecord) -> bytes | None:
-    """The database's record, if a crash fell between it and the guard's: to be written beside the key first."""
+    """Return the database's guard record if a crash left the guard file behind it, or None. The
+    caller must write it to the guard file first.
+    """
     in_database = ledger.store.get(schema.GUARD)
     return in_database if guard.read() != in_database else None
 
 
 def forgotten(what: str) -> OperationalError:
-    """A record of promises is damaged: nobody else knows what this node signed."""
+    """Return the error for a damaged voting record, which cannot be recovered from other nodes."""
     return OperationalError(
-        f"the record of what this node has promised is damaged ({what}). A member that may have forgotten a vote must not"
-        f" vote again: bring the bank back under its spare id and keep this folder"
+        f"this node's voting record is damaged ({what}). A validator that may have forgotten a "
+        "vote must not vote again. Rejoin under the bank's spare id, and keep this data "
+        "directory"
     )
 
 
@@ -129,4 +157,4 @@ def _sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence if record is not None else 0
     except Refused as refused:
-        raise forgotten(f"the guard's record: {refused}") from None
+        raise forgotten(f"double-sign guard record: {refused}") from None

@@ -1,8 +1,8 @@
-"""Finds what a node waits for if the engine's own answer (`consensus.stalls`) has its cause on this machine: missing blocks and transactions,
-a clock, the disk, people.
+"""Refines the engine's stall report (`consensus.stalls`) when the cause is local: missing blocks or
+transactions, the clock, the disk, or a need for operator action.
 
-Nothing here runs on the way of a payment: it is worked out when somebody asks. Not here: since when something lasts (`moments`), what else a
-node says of itself (`telling`).
+The report is computed on request and is not on the payment path. `node.core.moments` tracks
+durations, and `node.core.telling` builds the rest of the node's status.
 """
 
 from dataclasses import replace
@@ -23,15 +23,21 @@ def around(
     peers: list[NodeId],
     halted: str | None,
 ) -> Waiting:
-    """The engine's answer, or what on this machine is the cause of it. `peers`: connected members; `judging` None: an observer."""
+    """Return the engine's stall report, or a more specific one if the cause is on this node.
+
+    `peers` contains the connected validators. `judging` is None for an observer.
+    """
     if halted is not None:
         return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_READ_DIAGNOSIS)
     target = catch_up.target
-    if peers and catch_up.too_late >= len(peers):  # each was asked in its turn
+    if peers and catch_up.too_late >= len(peers):  # every peer has been asked
         return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_TOO_LATE)
     if target is not None and catch_up.behind:
         owing = tuple(sorted(catch_up.owing & set(peers))) or tuple(peers)
-        what = f"final blocks up to height {target.height}, of {names(owing) if owing else 'any member'}"
+        what = (
+            f"final blocks up to height {target.height} from "
+            f"{names(owing) if owing else 'any member'}"
+        )
         return replace(
             waiting,
             phase=Phase.CATCH_UP,
@@ -49,29 +55,34 @@ def around(
             awaited=(moments.me,),
             needed=1,
             since_ms=max(waiting.since_ms, moments.disk_since_ms),
-            unblocks="this node's disk: what it has to say is written there first",
+            unblocks="this node's disk: pending writes must be synced before the node can send its "
+            "messages",
         )
     return waiting
 
 
 _TOO_LATE = (
-    "people: no connected member has the next block any more;"
-    " stop the node, and `tallystick ledger repair --from-snapshot` brings it back"
+    "operator action: every connected member has pruned the next block; stop the node and run "
+    "`tallystick ledger repair --from-snapshot`"
 )
 PUT_OUT = (
-    "people: this node is a member no more, and neither its id nor its keys can be one's again;"
-    " the bank comes back under a spare id, or as a new member"
+    "operator action: this node was removed from the validator set, and its id and keys "
+    "cannot be reused; the bank must rejoin under a spare id or as a new member"
 )
-_READ_DIAGNOSIS = "people: the node has halted; read its diagnosis before it is started again"
+_READ_DIAGNOSIS = "operator action: the node has halted; read its diagnosis before restarting it"
 
 
 def _judgement(waiting: Waiting, judging: Judging, peers: list[NodeId]) -> Waiting:
-    """Why the leader's block is not judged yet."""
+    """Return the reason why the leader's block has not been validated yet."""
     asked = judging.last_asked(peers)
     whom = () if asked is None else (asked,)
-    of = "" if asked is None else f"; last asked of member {asked}, next of the one after it"
+    of = (
+        ""
+        if asked is None
+        else f"; last requested from member {asked}, and the next member will be tried"
+    )
     if judging.wanted_blocks:
-        what = f"the bytes of {len(judging.wanted_blocks)} blocks{of}"
+        what = f"the contents of {len(judging.wanted_blocks)} blocks{of}"
         return replace(waiting, phase=Phase.BLOCKS, awaited=whom, needed=len(whom), unblocks=what)
     if judging.wanted_bodies:
         what = f"{len(judging.wanted_bodies)} transactions of the proposed block{of}"
@@ -79,6 +90,9 @@ def _judgement(waiting: Waiting, judging: Judging, peers: list[NodeId]) -> Waiti
     wake_ms = judging.wake_ms
     if wake_ms is not None:
         until = shown(judging.clock.at(wake_ms))
-        what = f"this node's clock: the proposed block's time is believable once it shows {until}"
+        what = (
+            f"this node's clock to reach {until}, when the proposed block's timestamp becomes "
+            "acceptable"
+        )
         return replace(waiting, phase=Phase.CLOCK, unblocks=what)
     return waiting

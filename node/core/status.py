@@ -1,4 +1,4 @@
-"""What an operator asks a node first; a member and an observer answer in the same words."""
+"""The status summary that validators and observers report to operators."""
 
 from dataclasses import dataclass
 
@@ -8,7 +8,7 @@ from tallystick.network.wire.ids import NodeId
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What an operator asks first. Links and roots are 32 bytes."""
+    """A node's status summary for operators. Block hashes and roots are 32 bytes."""
 
     node: NodeId
     engine: str
@@ -26,19 +26,25 @@ class NodeStatus:
     alarm: str | None
     halted: str | None
     blocks_executed: int = 0
-    """By an observer since it started; a member does not count."""
+    """Number of blocks that an observer has executed since startup. Always 0 on a validator."""
     peers_down: tuple[tuple[NodeId, int], ...] = ()
-    """Every other member that is not connected, and since when (our start, if it never was)."""
+    """Each disconnected validator and the time at which it went down, or our start time if it never
+    connected.
+    """
     catch_up_to: int | None = None
-    """The height of a certificate over blocks that we lack; None while none is known."""
+    """Height of the highest known certificate for blocks that we are missing, or None."""
     final_since_start: bool = True
-    """A block has become final since this process started; before that it may be far behind and not know it."""
+    """True if a block has become final since startup. Until then, the node may be far behind
+    without knowing it.
+    """
     first: int = 1
-    """Height of the first block that is here: above 1 once old ones have gone."""
+    """Height of the first stored block. Greater than 1 after pruning."""
     clock_ahead_ms: int = 0
-    """How far this machine's clock is ahead of block time; negative: behind it."""
+    """How far this machine's clock is ahead of block time. Negative if it is behind."""
     clock_alarm: str | None = None
-    """What that means and until when, once it keeps this node from voting for new blocks, or payments from settling."""
+    """An explanation of the clock offset, set when it prevents this node from voting or payments
+    from settling.
+    """
 
     @property
     def waiting_for(self) -> str:

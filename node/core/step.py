@@ -1,7 +1,7 @@
-"""Collects the effects of one step, which leave as one frozen `Effects`.
+"""Accumulates the effects of one step and returns them as an immutable `Effects`.
 
-What waits for this step's durability is remembered by token: the engine hears its own promises, and clients' transactions
-count as received, only when `Persisted(token)` comes back.
+Work that depends on the step being durable is tracked by token. The engine receives its own votes,
+and client transactions count as received, only when `Persisted(token)` arrives.
 """
 
 from msgspec import Struct, field
@@ -23,20 +23,26 @@ from tallystick.node.core.effects import (
 
 
 class Durable(Struct):
-    """What follows once a step is durable."""
+    """The work to do once a step's writes are durable."""
 
     own: list[bytes] = []
-    """The engine's own promises, which it now hears itself."""
+    """The engine's own `after_sync` messages, to be delivered back to it."""
     received: list[tuple[BodyId, ...]] = []
-    """Batches of our clients' transactions, now on our disk."""
+    """Batches of our clients' transactions that the step makes durable."""
 
 
 class Step(Struct):
-    """The effects so far. It is a struct because one is made for every event; msgspec copies the lists for each."""
+    """The effects accumulated while handling one event.
+
+    One is created for every event, so this is a struct. msgspec copies the mutable defaults for
+    each instance.
+    """
 
     pairs: dict[bytes, bytes | None] = {}
     later: dict[bytes, bytes | None] = {}
-    """Rows that no promise rests on yet. They wait, across steps, for the next step that must be written anyway."""
+    """Rows that no outgoing message depends on yet. They are carried across steps until one has to
+    be persisted anyway.
+    """
     guard: bytes | None = None
     after: list[Outgoing] = []
     now: list[Immediate] = []
@@ -44,9 +50,11 @@ class Step(Struct):
     durable: Durable = field(default_factory=Durable)
 
     def promise(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
+        """Queue a frame to be sent once this step's writes are durable."""
         self.after.append(Promise(to, pack(channel, payload)))
 
     def hearsay(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
+        """Queue a frame to be sent immediately. It must not depend on this step's writes."""
         self.now.append(Hearsay(to, pack(channel, payload)))
 
     def check(self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]) -> None:
@@ -62,7 +70,9 @@ class Step(Struct):
         self.trace.append(TraceEvent(name, facts))
 
     def take_along(self) -> None:
-        """Add the rows of `later` to this step's, unless it deletes them."""
+        """Merge the deferred rows in `later` into this step's writes, except those that this step
+        deletes.
+        """
         if self.later:
             self.pairs = self.later | self.pairs
             self.later.clear()
@@ -73,6 +83,8 @@ class Step(Struct):
         return bool(self.pairs or self.guard or self.after or durable.own or durable.received)
 
     def effects(self, token: int | None, deadline_ms: int) -> Effects:
-        """Return the frozen effects. `token` names the batch; None if there is nothing to write."""
+        """Return the step's immutable effects. `token` identifies the write batch, and is None if
+        there is nothing to write.
+        """
         persist = None if token is None else DiskBatch(token, self.pairs, self.guard)
         return Effects(persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace))

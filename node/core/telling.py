@@ -1,4 +1,7 @@
-"""What a member tells of itself: its status when somebody asks, and its clock when that leaves block time. Not here: what it waits for (`stalls`)."""
+"""Builds a validator's status report, and raises an alert when its clock diverges from block time.
+
+`node.core.stalls` determines what the node is waiting for.
+"""
 
 from dataclasses import replace
 
@@ -17,7 +20,9 @@ from tallystick.node.core.step import Step
 
 
 def tell_clock(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> None:
-    """Let people hear when this machine's clock leaves block time, and when it is back."""
+    """Alert the operator when this machine's clock diverges from block time, and again when it
+    recovers.
+    """
     if sentence := clock.news(now_ms, ledger.time_ms, ledger.genesis.parameters):
         step.note("alarm", sentence=sentence)
 
@@ -33,7 +38,9 @@ def status_of(
     pool_size: int,
     halted: str | None,
 ) -> NodeStatus:
-    """Return a member's status. Moments are told by the time of day, as the reader's clock shows it."""
+    """Return a validator's status. Times are converted from the monotonic clock to wall-clock
+    time.
+    """
     waiting = around(engine.waiting, moments, judging, catch_up, peers.members, halted)
     if moments.me not in ledger.members and was_put_out(ledger, moments.me):
         waiting = replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=PUT_OUT)

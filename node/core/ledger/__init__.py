@@ -1,1 +1,3 @@
-"""Keeps one node's ledger: the certified state, the executed blocks above it, and their rows in the database."""
+"""One node's ledger: the certified state, the executed but non-final blocks above it, and their
+database rows.
+"""

@@ -1,10 +1,12 @@
-"""Proves that a payment was never ordered: its window is closed and certified, and the two neighbours of its place in
-the window are shown.
+"""Builds non-inclusion proofs, which show that a payment was never ordered.
 
-A closed window never changes, so the tree of the window that was asked for last is kept. Making a tree takes about 2
-µs per entry, which is half a second for a full minute at 4,000 a second: this part is returned as a function, to be
-called on another thread. Decided here: when there is a proof. Not here: the check of a proof
-(`network.proofs.absence`), who may ask (`node.api`).
+The proof shows that the payment's expiry window is closed and certified, and includes the two
+entries on either side of where the payment would be. A closed window never changes, so the tree of
+the most recently requested window is cached. Building a tree takes about 2 µs per entry, or half a
+second for one minute at 4,000 payments per second, so that step is returned as a function to run on
+another thread.
+
+`network.proofs.absence` verifies proofs, and `node.api` controls who may request them.
 """
 
 from bisect import bisect_left
@@ -34,45 +36,50 @@ from tallystick.node.core.ledger.horizon import windows_from
 from tallystick.node.core.ledger.ledger import Ledger
 
 LEAVES_AT_ONCE = 4_096
-"""Leaves hashed in one call, which takes about 1 ms."""
+"""Number of leaves hashed per call, which takes about 1 ms."""
 
 Finish = Callable[[], AbsenceProof]
-"""Computes the slow rest of a proof and returns it. It needs nothing of the ledger, so another thread may run it,
-one call at a time."""
+"""A function that performs the slow part of building a proof and returns the proof. It does not
+access the ledger, so it may run on another thread, one call at a time.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class _Sorted:
-    """A closed window's entries, ascending, and the tree over them."""
+    """The sorted entries of a closed window and their Merkle tree."""
 
     entries: list[bytes]
     tree: Tree
 
 
 class Absences:
-    """Makes such proofs from one ledger."""
+    """Builds non-inclusion proofs from one ledger."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._newest: tuple[int, _Sorted] | None = None
-        """The window that was asked for last: its start in ms, and its tree."""
+        """Cache of the most recently requested window: its start time in ms and its tree."""
 
     def prove(
         self, account: bytes, id_: bytes, digest: bytes, valid_until_ms: int, block: BlockProof
     ) -> Finish:
-        """Return a function that gives the proof as of the last final block, which `block` proves.
+        """Return a function that builds the non-inclusion proof as of the last final block, whose
+        proof is `block`.
 
-        Raises `Refused(NOT_FOUND)` while the window is open. The returned function raises `Refused(ALREADY_ORDERED)`
-        with the body id if the window holds the digest.
+        Raises `Refused(NOT_FOUND)` if the window is still open. The returned function raises
+        `Refused(ALREADY_ORDERED)`, with the body id, if the window contains the digest.
         """
         ledger = self._ledger
-        stored = present(ledger.state.record(WINDOWS_KEY), "the mark of windows is missing")
+        stored = present(
+            ledger.state.record(WINDOWS_KEY), "the expiry windows' marker record is missing"
+        )
         mark = WINDOWS_MARK.decode(stored)
         start_ms = window_start(valid_until_ms, ledger.genesis.parameters.window_ms)
         if start_ms >= mark.oldest_ms:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                "The window of this deadline is not closed here yet; ask again.",
+                "The expiry window for this deadline has not closed on this node yet. Try "
+                "again later.",
                 closed_before_ms=mark.oldest_ms,
             )
         key = window_key(start_ms)
@@ -96,16 +103,18 @@ class Absences:
         return finish
 
     def _rows(self, start_ms: int, count: int) -> list[bytes]:
-        """Return the window's rows as they are stored."""
+        """Return the stored rows of an expiry window."""
         rows: list[bytes] = []
         while count > 0:
             row = self._ledger.rows.get(schema.consumed_row(start_ms, len(rows)))
             if row is None and (start_ms, len(rows)) < windows_from(self._ledger.store):
                 raise Refused(
                     RejectReason.BELOW_SNAPSHOT,
-                    "The entries of this deadline's window are not here any more. Ask another node.",
+                    "This node has pruned the expiry window for this deadline. Try another node.",
                 )
-            rows.append(present(row, "a row of a closed window is missing", start_ms=start_ms))
+            rows.append(
+                present(row, "a row of a closed expiry window is missing", start_ms=start_ms)
+            )
             count -= len(rows[-1]) // ENTRY_BYTES
         return rows
 
@@ -114,13 +123,13 @@ class Absences:
         for row in rows:
             entries.add(row)
         ascending = entries.between(0, window.count)
-        leaves: list[bytes] = []  # in parts: one compiled call would block the loop
+        leaves: list[bytes] = []  # in chunks: one long C call would block the event loop
         for start in range(0, len(ascending), LEAVES_AT_ONCE):
             leaves += leaf_hashes(ascending[start : start + LEAVES_AT_ONCE])
         made = _Sorted(ascending, Tree(leaves))
         invariant(
             made.tree.root == window.root and entries.count == window.count,
-            "the rows of a closed window do not give its certified root",
+            "the stored rows of a closed expiry window do not match its certified root",
             start_ms=start_ms,
         )
         self._newest = start_ms, made

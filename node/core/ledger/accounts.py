@@ -1,4 +1,4 @@
-"""Reads the certified accounts. Busy ones stay decoded in memory, the others are read from the database."""
+"""Reads certified accounts from the database, with an in-memory cache of frequently used ones."""
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
@@ -12,19 +12,22 @@ from tallystick.network.proofs.state_map import blinded_leaves
 from tallystick.node.core.ledger import schema
 
 BUSY_MAX: Final = 24_576
-"""How many busy accounts, which pay or are paid again and again, stay decoded; about 800 bytes each."""
+"""Maximum number of cached accounts that send or receive payments repeatedly. Each takes about 800
+bytes.
+"""
 
 LATELY_MAX: Final = 4_096
-"""How many accounts stay decoded after a read, and how many names are kept of those that one block changed: with a
-million accounts both are soon forgotten. Few, so that their memory is used again while it is in the processor's
-caches: with 32,768 a payment cost a tenth more."""
+"""Maximum number of recently read accounts to cache, and of recently changed account ids to track.
+With a million accounts, both are evicted quickly. The limit is small so that memory is reused while
+it is still in the CPU cache: at 32,768, a payment cost 10% more.
+"""
 
 
 class AccountRow(Struct, array_like=True, frozen=True):
-    """An account as the database has it."""
+    """The database row of an account."""
 
     height: int
-    """The block that wrote it last."""
+    """Height of the block that last wrote the account."""
     seed: bytes
     value: bytes
 
@@ -33,14 +36,14 @@ decode_row: Callable[[bytes], AccountRow] = msgspec.msgpack.Decoder(AccountRow).
 
 
 def leaves_of(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[bytes, bytes]:
-    """Return the leaf hash of each account in the state map, by key hash."""
+    """Return the state map leaf hash of each account, keyed by key hash."""
     return blinded_leaves(
         [(account_key(name), row.value, row.seed, row.height) for name, row in rows]
     )
 
 
 class Accounts:
-    """The certified accounts of one ledger."""
+    """Cached read access to the certified accounts of one ledger."""
 
     __slots__ = ("_busy", "_changed", "_fetched", "_read", "_row", "_rows")
 
@@ -49,21 +52,24 @@ class Accounts:
         row: Callable[[bytes], bytes | None],
         rows: Callable[[set[bytes]], dict[bytes, bytes]] = lambda _: {},
     ) -> None:
-        """`row` returns the certified row of a key, durable or not; `rows` returns those of many keys that can be
-        read together."""
+        """Create the cache. `row` reads one certified row, durable or not, and `rows` reads several
+        in bulk.
+        """
         self._row = row
         self._rows = rows
         self._fetched: dict[bytes, bytes] = {}
-        """Rows that were read ahead by `fetch`."""
-        # A decoded account is in only one of the two, or an old version would come back when the newer one is dropped.
+        """Rows prefetched by `fetch`."""
+        # An account is in at most one of these two caches. Otherwise a stale version would reappear
+        # when the newer one is evicted.
         self._busy: dict[bytes, Account] = {}
         self._read: dict[bytes, Account] = {}
         self._changed: dict[bytes, None] = {}
-        """Names of accounts that one block changed lately. Nothing else is kept of them: hardly any is asked for
-        again before it is forgotten, and keeping them decoded made a payment 2 % dearer."""
+        """Ids of accounts that a recent block changed. Their contents are not cached: few are read
+        again before eviction, and caching them made a payment 2% more expensive.
+        """
 
     def get(self, account: bytes) -> Account | None:
-        """Return the account, or None. Callers must not change it."""
+        """Return the account, or None if it does not exist. Callers must not modify it."""
         found = self._busy.get(account) or self._read.get(account)
         if found is None:
             row = self.row(account)
@@ -75,12 +81,14 @@ class Accounts:
         return found
 
     def fetch(self, accounts: set[bytes]) -> None:
-        """Read the rows of accounts that are needed next; reading them together is faster."""
+        """Prefetch the rows of accounts that are about to be used, because a bulk read is
+        faster.
+        """
         missing = accounts.difference(self._busy, self._read)
         self._fetched = self._rows({schema.ACCOUNT + account for account in missing})
 
     def row(self, account: bytes) -> AccountRow | None:
-        """Return the account's row, or None. `account` may be any bytes."""
+        """Return the account's database row, or None. `account` may be arbitrary bytes."""
         if len(account) != 20:
             return None
         name = schema.ACCOUNT + account
@@ -88,8 +96,9 @@ class Accounts:
         return None if stored is None else decode_row(stored)
 
     def update(self, changed: Mapping[bytes, Account]) -> None:
-        """Replace the accounts that a final block changed. Those that another block changed shortly before are busy
-        from now on."""
+        """Update the cache with the accounts that a final block changed. An account that also
+        changed in another recent block is promoted to the cache of busy accounts.
+        """
         busy, once, read = self._busy, self._changed, self._read
         self._fetched = {}
         for name, account in changed.items():
@@ -106,7 +115,9 @@ class Accounts:
 
 
 def _trim(kept: dict[bytes, Account] | dict[bytes, None], most: int) -> None:
-    """Delete the oldest entries above `most`, and some more, so that this is seldom done."""
+    """Evict the oldest entries if there are more than `most`, with some slack so that eviction is
+    infrequent.
+    """
     surplus = len(kept) - most
     if surplus > 0:
         for account in list(islice(kept, surplus + most // 8)):

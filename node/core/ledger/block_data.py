@@ -1,7 +1,8 @@
-"""Encodes a block as members send it to each other before it is final: header, result, and the ids of its transactions.
+"""The encoding of a proposed block: its header, its execution result and the ids of its
+transactions.
 
-The result is sent with the proposal, so the link can be computed from these bytes alone. Whether the result is
-right, each member finds out by executing the block.
+The result is part of the proposal, so the block hash can be computed from these bytes alone. Each
+validator verifies the result by executing the block.
 """
 
 from struct import iter_unpack
@@ -21,7 +22,7 @@ class BlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     header: Header
     result: Result
     ids: Annotated[bytes, Meta(max_length=32 * bounds.BLOCK_TRANSACTIONS_MAX)]
-    """Body ids, 32 bytes each, in order."""
+    """The concatenated 32-byte body ids, in block order."""
 
     def body_ids(self) -> list[BodyId]:
         return [body_id for (body_id,) in iter_unpack("32s", self.ids)]
@@ -31,20 +32,22 @@ BLOCK_DATA = Codec(BlockData, bytes_max=bounds.CONSENSUS_MESSAGE_BYTES_MAX)
 
 
 class ReadBlock(Block, frozen=True, kw_only=True):
-    """A block as the engine holds it, with its decoded content, so that its bytes are not read again for the
-    judgement and for each vote."""
+    """An engine `Block` with its decoded content attached, to avoid decoding it again for
+    validation and for each vote.
+    """
 
     content: BlockData
 
 
 def block_of(data: BlockData) -> Block:
-    """Return the block as the engine needs it."""
+    """Encode block data as a `Block` for the consensus engine."""
     return _block(data, BLOCK_DATA.encode(data))
 
 
 def describe(encoded: bytes) -> Block | None:
-    """Decode a block's bytes, or return None if they are not a block. The link is computed from them and never taken
-    from the sender."""
+    """Decode a block, or return None if the bytes are invalid. The block hash is always computed
+    from the bytes and never taken from the sender.
+    """
     try:
         data = BLOCK_DATA.decode(encoded)
     except Refused:
@@ -55,7 +58,7 @@ def describe(encoded: bytes) -> Block | None:
 
 
 def content_of(block: Block) -> BlockData:
-    """Return the block's decoded content."""
+    """Return the decoded content of a block."""
     return block.content if isinstance(block, ReadBlock) else BLOCK_DATA.decode(block.data)
 
 

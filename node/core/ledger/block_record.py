@@ -1,4 +1,4 @@
-"""A final block as the database holds it."""
+"""The database format of final blocks."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -11,22 +11,26 @@ from tallystick.network.wire.blocks import Header, Result
 
 
 class BlockRecord(Struct, array_like=True, frozen=True):
-    """A final block at rest."""
+    """A final block as stored in the database."""
 
     header: Header
     result: Result
     certificate: Certificate
-    """Over this block's link, or over a descendant's."""
+    """Certifies this block or one of its descendants."""
     bodies: tuple[bytes, ...]
     outcomes: tuple[bytes, ...]
-    """Of its transactions, in their order, then of payments of earlier blocks that ended in it."""
+    """The outcomes of the block's transactions, in order, followed by those of earlier held
+    payments that were resolved in this block.
+    """
 
 
 class BlockRecord2(BlockRecord, frozen=True):
-    """A block whose outcomes only commit to what the AML rules found: of level 2 and above, if any rule ran."""
+    """A stored block with separate AML findings, to which its outcomes only commit. Used at
+    protocol level 2 and above if any rule ran.
+    """
 
     findings: tuple[bytes, ...]
-    """For each transaction the encoded `ShownFindings`, or nothing."""
+    """The encoded `ShownFindings` of each transaction, or empty bytes."""
 
 
 _first: Final = msgspec.msgpack.Decoder(BlockRecord).decode
@@ -35,10 +39,10 @@ _SIX_FIELDS: Final = b"\x96"
 
 
 class _Decoder:
-    """Decodes a row of either form."""
+    """Decodes a stored block in either format."""
 
     def decode(self, row: bytes) -> BlockRecord:
-        """The record, or msgspec's `DecodeError`."""
+        """Decode a stored block. Raises msgspec's `DecodeError` if the row is invalid."""
         return _second(row) if row[:1] == _SIX_FIELDS else _first(row)
 
 
@@ -53,17 +57,23 @@ def record_of(
     outcomes: Sequence[bytes],
     findings: Sequence[bytes],
 ) -> BlockRecord:
-    """The record of an executed block, in the form that earlier releases read as well if there are no findings beside the outcomes."""
+    """Build the stored form of an executed block. Without separate findings, it uses the format
+    that earlier releases can also read.
+    """
     parts = header, result, certificate, bodies, tuple(outcomes)
     return BlockRecord2(*parts, tuple(findings)) if any(findings) else BlockRecord(*parts)
 
 
 def findings_on(record: BlockRecord, index: int) -> bytes:
-    """What is kept beside the outcome of one transaction; empty if nothing is."""
+    """Return the encoded AML findings of the transaction at `index`, or empty bytes if there are
+    none.
+    """
     kept = record.findings if isinstance(record, BlockRecord2) else ()
     return kept[index] if index < len(kept) else b""
 
 
 def own_outcomes(record: BlockRecord) -> tuple[bytes, ...]:
-    """Return the outcomes of the block's own transactions, one for each."""
+    """Return the outcomes of the block's own transactions, excluding those of earlier held
+    payments.
+    """
     return record.outcomes[: len(record.bodies)]

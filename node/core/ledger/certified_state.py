@@ -1,7 +1,8 @@
-"""Holds the state after the last final block: accounts, records, taken ids, windows, and the state map, whose root
-members certify.
+"""The ledger state after the last final block: accounts, records, used ids, expiry windows and the
+state map, whose root validators certify.
 
-Decided here: which parts stay in memory. Not here: execution (`contracts`), blocks that are not final (`layers`).
+This module decides which parts stay in memory. Execution is in `contracts`, and non-final blocks
+are in `node.core.ledger.layers`.
 """
 
 from collections.abc import Callable, Mapping
@@ -29,16 +30,18 @@ from tallystick.node.core.ports import Pairs
 _encode = msgspec.msgpack.Encoder().encode
 
 _MANY = b"waiting/", b"attested/"
-"""Records of these names stay in the database: there may be a great many, and each is read a few times."""
+"""Key prefixes of records that are not cached in memory, because they can be numerous and each is
+read only a few times.
+"""
 
 
 class CertifiedState:
-    """The certified state of one ledger. Only `apply` changes it."""
+    """The certified state of one ledger. Only `apply` modifies it."""
 
     __slots__ = ("_records", "_rows", "_without_id", "account", "accounts", "ids", "map", "taken", "windows")  # fmt: skip
 
     def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
-        """For `highest` and `reserved_ms` see `TakenIds`."""
+        """Create an empty state. See `TakenIds` for `highest` and `reserved_ms`."""
         self._rows = rows
         self.map = StateMap()
         self.accounts = Accounts(rows.get, rows.found)
@@ -47,13 +50,15 @@ class CertifiedState:
         self.taken = self.ids.taken
         self.windows = Windows(self.record, rows.get)
         self._records: dict[bytes, bytes] = {}
-        """Records written since the start, without those of closed windows and of payments that wait: one window is closed
-        every minute, and its record is seldom read."""
+        """Cache of the records written since startup, except those of held payments and closed
+        windows. A window closes every minute, and its record is rarely read.
+        """
         self._without_id: dict[bytes, int] = {}
-        """Transactions that were rejected without taking their id: body id → valid_until_ms. Each is kept until its
-        deadline."""
+        """Maps the body id of each transaction that was rejected without consuming its id to its
+        valid_until_ms. An entry is kept until that deadline.
+        """
 
-    # -- reads ---------------------------------------------------------------------------------------------------------
+    # -- Reads -------------------------------------------------------------------------------------
 
     @property
     def root(self) -> bytes:
@@ -61,38 +66,43 @@ class CertifiedState:
         return self.map.root
 
     def record(self, key: bytes) -> bytes | None:
-        """Return the record of this name, or None."""
+        """Return the state record stored under `key`, or None."""
         found = self._records.get(key)
         return found if found is not None else self._rows.get(schema.RECORD + key)
 
     def place_of(self, key: bytes) -> tuple[bytes, int, int] | None:
-        """Return (digest, height, index) of the transaction that took this account ‖ id, or None."""
+        """Return (digest, height, index) of the transaction that consumed this account ‖ id, or
+        None.
+        """
         stored = self._rows.get(schema.TAKEN + key)
         return None if stored is None else (stored[:32], *schema.place_in(stored, 32)[:2])
 
     def place_ended(self, digest: bytes) -> tuple[int, int] | None:
-        """Return (height, index) of the final outcome of a payment that waited, or None."""
+        """Return (height, index) of the final outcome of a held payment, or None."""
         stored = self._rows.get(schema.ENDED + digest)
         return None if stored is None else schema.place_in(stored, 0)[:2]
 
     def was_rejected_without_id(self, body_id: bytes) -> bool:
-        """Return whether the transaction was rejected without taking its id: it may not be ordered again, though its
-        id is free."""
+        """Return whether the transaction was rejected without consuming its id. It cannot be
+        ordered again, although the id remains available.
+        """
         return body_id in self._without_id
 
     def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
-        """Return those of these transactions for which `was_rejected_without_id` holds."""
+        """Return the subset of `body_ids` that were rejected without consuming their id."""
         return self._without_id.keys() & body_ids
 
     def place_rejected_without_id(self, body_id: bytes) -> tuple[int, int] | None:
-        """Return (height, index) of such a transaction, or None."""
+        """Return (height, index) of a transaction that was rejected without consuming its id, or
+        None.
+        """
         stored = self._rows.get(schema.REJECTED + body_id)
         return None if stored is None else schema.place_in(stored, 0)[:2]
 
-    # -- changes -------------------------------------------------------------------------------------------------------
+    # -- Updates -----------------------------------------------------------------------------------
 
     def begin(self, first: BlockResult) -> None:
-        """Begin with the state that the genesis document describes."""
+        """Initialize the state from the genesis document."""
         rows, leaves = rows_and_leaves(first, 0)
         self._rows.unsaved.update(rows)
         self.map.commit(self.map.layer(None, leaves))
@@ -105,10 +115,14 @@ class CertifiedState:
         self.map.load(leaves_in(self._rows.store, lambda _, stored: decode_row(stored)))
 
     def load(self, time_ms: int) -> None:
-        """Read everything else that stays in memory. `time_ms` is the last final block's time."""
-        # Read it now: a record that this release cannot read would otherwise stop the network later, at the next change of
-        # members.
-        MEMBERSHIP.decode(present(self.record(MEMBERS_KEY), "a ledger without its members"))
+        """Load the remaining in-memory state. `time_ms` is the timestamp of the last final
+        block.
+        """
+        # Decode it now. Otherwise a record that this release cannot read would stop the network
+        # later, at the next validator set change.
+        MEMBERSHIP.decode(
+            present(self.record(MEMBERS_KEY), "the ledger has no validator set record")
+        )
         for key, value in self._rows.store.scan(schema.REJECTED):
             valid_until_ms = schema.place_in(value, 0)[2]
             if valid_until_ms >= time_ms:
@@ -116,7 +130,9 @@ class CertifiedState:
         self.windows.follow()
 
     def apply(self, layer: Layer) -> None:
-        """Apply the changes of a block that has become final. Its rows are written with the next batch."""
+        """Apply the changes of a block that has become final. Its rows are written with the next
+        write batch.
+        """
         changes, pairs = layer.changes, self._rows.unsaved
         height, time_ms, taken = layer.header.height, layer.header.time_ms, changes.taken
         self.map.commit(layer.state)
@@ -142,7 +158,9 @@ class CertifiedState:
         self.windows.prepare()
 
     def _remember(self, records: Mapping[bytes, bytes | None]) -> None:
-        """Keep the changed records in memory; what was deleted is read from the rows, which say so."""
+        """Cache the changed records and evict the deleted ones, whose deletion is visible in the
+        rows.
+        """
         for key, value in records.items():
             if value is None:
                 self._records.pop(key, None)
@@ -166,7 +184,9 @@ class CertifiedState:
 
 
 def rows_and_leaves(changes: BlockResult, height: int) -> tuple[Pairs, dict[bytes, bytes | None]]:
-    """Return the database rows and the leaves of the state map for everything that a block changed; None deletes."""
+    """Return the database rows and state map leaves for everything that a block changed. None marks
+    a deletion.
+    """
     rows: Pairs = {}
     accounts: list[tuple[bytes, AccountRow]] = []
     for account, content in changes.accounts.items():
@@ -179,7 +199,7 @@ def rows_and_leaves(changes: BlockResult, height: int) -> tuple[Pairs, dict[byte
         leaves[sha256(key).digest()] = None if value is None else leaf_hash(key, value, ZERO)
     for start_ms, entries in changes.consumed.items():
         opened = OPEN_WINDOW.decode(
-            present(changes.records[window_key(start_ms)], "no such window")
+            present(changes.records[window_key(start_ms)], "the expiry window has no record")
         )
         rows[schema.consumed_row(start_ms, opened.blocks - 1)] = entries
     return rows, leaves

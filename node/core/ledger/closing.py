@@ -1,11 +1,12 @@
-"""Returns the entries of windows that are being closed, in ascending order; the database has them in the order in which
-they were consumed.
+"""Provides the entries of a closing expiry window in sorted order. The database stores them in the
+order in which they were consumed.
 
-A block writes one row for each window in which it consumed something. The rows of a window are numbered, so each is
-found by its own name. After every final block a few more rows of the oldest open window are read into memory, into
-buckets by their first byte, and a bucket is sorted when its entries are needed: so closing a window never holds up a
-block for long. Decided here: what is in memory (one window; entries of all others stay on disk). Not here: when a
-window closes.
+A block writes one row for each window in which it consumed an id. A window's rows are numbered, so
+each can be read by key. After every final block, a few more rows of the oldest open window are
+loaded into buckets by first byte, and each bucket is sorted on demand. Closing a window therefore
+never delays a block for long.
+
+Only that one window is held in memory. The contracts decide when a window closes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,24 +26,26 @@ from tallystick.network.wire.faults import invariant, present
 from tallystick.node.core.ledger import schema
 
 ROWS_PREPARED_MAX: Final = 16
-"""Rows read ahead with one final block: at most 4,096 entries each, about 0.1 µs per entry."""
+"""Maximum number of rows preloaded per final block. A row has at most 4,096 entries, at about 0.1
+µs each.
+"""
 
 Read = Callable[[bytes], bytes | None]
 
 
 def entries_of(joined: bytes) -> Iterator[bytes]:
-    """Yield the entries of one row, in the row's order."""
+    """Yield the entries of one row, in stored order."""
     return (joined[at : at + ENTRY_BYTES] for at in range(0, len(joined), ENTRY_BYTES))
 
 
 def window_keys_before(start_ms: int, keys: Iterable[bytes]) -> list[bytes]:
-    """Return the keys that belong to records of windows which begin before `start_ms`."""
+    """Return those of `keys` that are record keys of windows starting before `start_ms`."""
     first, end = window_key(0), window_key(start_ms)
     return [key for key in keys if first <= key < end and len(key) == len(end)]
 
 
 class WindowEntries:
-    """The entries of one window whose rows have been added so far."""
+    """The entries of one expiry window that have been loaded so far."""
 
     __slots__ = ("_buckets", "_unsorted", "count", "rows", "running")
 
@@ -54,7 +57,7 @@ class WindowEntries:
         self._unsorted: set[int] = set()
 
     def add(self, row: bytes) -> None:
-        """Add the next row; each of its entries has `ENTRY_BYTES`."""
+        """Add the window's next row, which consists of entries of `ENTRY_BYTES` each."""
         buckets = self._buckets
         for entry in entries_of(row):
             buckets[entry[0]].append(entry)
@@ -64,7 +67,9 @@ class WindowEntries:
         self.running = next_running(self.running, row)
 
     def between(self, begin: int, end: int, above: Sequence[bytes] = ()) -> list[bytes]:
-        """Return entries `begin` … `end` - 1 of the ascending order, counting also the entries in the rows `above`."""
+        """Return the slice [`begin`, `end`) of the sorted entries, including the entries in the
+        extra rows `above`.
+        """
         beside: dict[int, list[bytes]] = {}
         for row in above:
             for entry in entries_of(row):
@@ -87,7 +92,9 @@ class WindowEntries:
 
 
 class Windows:
-    """Reads the entries of windows that the next blocks close. `record` and `row` read the certified ledger."""
+    """Loads the entries of expiry windows that are about to close. `record` and `row` read from the
+    certified ledger.
+    """
 
     def __init__(self, record: Read, row: Read) -> None:
         self._record = record
@@ -96,8 +103,10 @@ class Windows:
         self.oldest_ms = 0
 
     def follow(self) -> None:
-        """Drop the entries of windows that are closed. Call this when the certified mark of windows has moved."""
-        stored = present(self._record(WINDOWS_KEY), "the mark of windows is missing")
+        """Discard the entries of closed windows. Call this whenever the windows' certified marker
+        record changes.
+        """
+        stored = present(self._record(WINDOWS_KEY), "the expiry windows' marker record is missing")
         self.oldest_ms = WINDOWS_MARK.decode(stored).oldest_ms
         self._entries = {
             start_ms: entries
@@ -106,16 +115,21 @@ class Windows:
         }
 
     def prepare(self) -> None:
-        """Read a few more rows of the window that closes next. Call this after each final block."""
+        """Preload a few more rows of the window that closes next. Call this after each final
+        block.
+        """
         if self._record(window_key(self.oldest_ms)) is not None:
             self._read(self.oldest_ms, ROWS_PREPARED_MAX)
 
     def consumed(
         self, start_ms: int, begin: int, end: int, above: Sequence[bytes], opened: OpenWindow
     ) -> list[bytes]:
-        """Return entries of a closing window: see `contracts.StateReader.consumed`. `above` are rows of blocks that
-        are not final, oldest first. `opened` is the window's record, which commits to all these rows; the entries
-        are checked against it."""
+        """Return a sorted slice of a closing window's entries, as `contracts.StateReader.consumed`
+        specifies.
+
+        `above` contains the rows of non-final blocks, oldest first. The entries are verified
+        against `opened`, the window's record, which commits to all of its rows.
+        """
         entries = self._read(start_ms, None)
         running, count = entries.running, entries.count
         for row in above:
@@ -123,7 +137,7 @@ class Windows:
         invariant(
             (count, entries.rows + len(above), running)
             == (opened.count, opened.blocks, opened.running),
-            "the entries of a closing window are not those that its record commits to",
+            "the entries of a closing expiry window do not match its record",
             start_ms=start_ms,
             entries=count,
             recorded=opened.count,
@@ -131,7 +145,9 @@ class Windows:
         return entries.between(begin, end, above)
 
     def _read(self, start_ms: int, rows_max: int | None) -> WindowEntries:
-        """Read up to `rows_max` more certified rows of a window (None: all), and return its entries so far."""
+        """Load up to `rows_max` more certified rows of a window, or all of them if it is None, and
+        return the entries loaded so far.
+        """
         entries = self._entries.get(start_ms)
         if entries is None:
             entries = self._entries[start_ms] = WindowEntries()
@@ -141,5 +157,7 @@ class Windows:
             rows = min(rows, entries.rows + rows_max)
         while entries.rows < rows:
             key = schema.consumed_row(start_ms, entries.rows)
-            entries.add(present(self._row(key), "a row of a window is missing", start_ms=start_ms))
+            entries.add(
+                present(self._row(key), "a row of an expiry window is missing", start_ms=start_ms)
+            )
         return entries

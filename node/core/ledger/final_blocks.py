@@ -1,7 +1,8 @@
-"""Holds the chain of final blocks, as far as this node has it: the last one, the history over all links, and where the
-stored blocks begin.
+"""This node's chain of final blocks: the last block, the history tree of all block hashes, and the
+height at which stored blocks start.
 
-Old blocks may have been pruned, or may never have been here if the ledger was joined from a snapshot (`horizon`).
+Old blocks may have been pruned, or never stored if the node joined from a snapshot
+(`node.core.ledger.horizon`).
 """
 
 from tallystick.network.proofs.certificates import Certificate
@@ -17,43 +18,45 @@ from tallystick.node.core.ledger.rows import Rows
 
 
 class FinalBlocks:
-    """The chain up to the last final block."""
+    """The chain of blocks up to the last final one."""
 
     __slots__ = ("_rows", "certificate", "header", "height", "history", "horizon", "link", "time_ms", "whole_from")  # fmt: skip
 
     def __init__(self, rows: Rows, created_ms: int) -> None:
-        """`created_ms` is the time in the genesis document."""
+        """Create an empty chain. `created_ms` is the timestamp in the genesis document."""
         self._rows = rows
         self.height = Height(0)
         self.link = Link(bytes(32))
         self.header: Header | None = None
-        """None at height 0."""
+        """The header of the last final block, or None at height 0."""
         self.certificate: Certificate | None = None
-        """Certifies the last final block; None at height 0."""
+        """The certificate of the last final block, or None at height 0."""
         self.time_ms = created_ms
-        """Block time of the last final block."""
+        """The timestamp of the last final block."""
         self.history = Log()
-        """The log over the links of all blocks."""
+        """The Merkle tree of all block hashes."""
         self.horizon = horizon.horizon_of(rows.store)
-        """The highest block that is not here any more; None if all blocks are here."""
+        """The pruning boundary, or None if all blocks are stored."""
         self.whole_from = horizon.whole_from(rows.store)
-        """Blocks from this height on are stored with their transactions: 1 unless the ledger was joined from a
-        snapshot or pruned."""
+        """The lowest height at which blocks are stored with their transactions. It is 1 unless the
+        node was pruned or joined from a snapshot.
+        """
 
     @property
     def first(self) -> int:
-        """Height of the first block that is here."""
+        """Height of the first stored block."""
         return 1 if self.horizon is None else self.horizon.first
 
     def get(self, height: int) -> BlockRecord | None:
-        """Return the block, or None if it is not here."""
+        """Return the final block at `height`, or None if it is not stored on this node."""
         stored = self._rows.get(schema.at_height(schema.BLOCK, height))
         return None if stored is None else BLOCK_RECORD.decode(stored)
 
     def load(self, final: bytes) -> BlockRecord | None:
-        """Go to the block that the row `schema.FINAL` names, and return it; None at height 0.
+        """Load and return the last final block, which the `schema.FINAL` row identifies. Return
+        None at height 0.
 
-        Raises `OperationalError` if the stored links do not lead there.
+        Raises `OperationalError` if the stored block hashes do not lead to that block.
         """
         self.height, self.link = Height(int.from_bytes(final[:8], "big")), Link(final[8:40])
         record = self.get(self.height)
@@ -66,22 +69,24 @@ class FinalBlocks:
         if self.history.size != self.height + 1 or (
             record is not None and link_of(record.header, record.result) != self.link
         ):
-            raise OperationalError("the stored chain does not lead to the last final block")
+            raise OperationalError("the stored block hashes do not match the last final block")
         return record
 
     def begin(self, link: Link) -> None:
-        """Begin a new ledger at height 0."""
+        """Initialize a new chain at height 0."""
         self.link = link
         self.history.append(tree_leaf(link))
 
     def append(self, link: Link, header: Header, certificate: Certificate) -> None:
-        """Add the next final block."""
+        """Append the next final block."""
         self.history.append(tree_leaf(link))
         self.height, self.link, self.header = Height(header.height), link, header
         self.certificate, self.time_ms = certificate, header.time_ms
 
     def forget(self, moved: Horizon) -> None:
-        """Note that the blocks up to the new horizon are being deleted from the database."""
+        """Advance the pruning boundary, because the blocks up to it are being deleted from the
+        database.
+        """
         self.horizon = moved
         self.history.forget(moved.first)
         self.whole_from = max(self.whole_from, moved.first)

@@ -1,7 +1,8 @@
-"""Keeps executed blocks that are not final yet, and reads the state after a chain of them.
+"""Executed but non-final blocks, kept as layers over the certified state.
 
-Several blocks may have the same parent; when one becomes final, the others and all blocks above them are dropped.
-Not here: execution (`ledger`), the state below all layers (`certified_state`).
+Several layers may share a parent. When one becomes final, its siblings and their descendants are
+discarded. Execution is in `node.core.ledger.ledger`, and the underlying state is in
+`node.core.ledger.certified_state`.
 """
 
 from collections import Counter
@@ -27,7 +28,7 @@ from tallystick.node.core.ports import Pairs
 
 
 class StateBelow(Protocol):
-    """What a layer reads of the certified state."""
+    """The part of the certified state that layers read."""
 
     def account(self, account: bytes) -> Account | None: ...
 
@@ -43,42 +44,46 @@ class StateBelow(Protocol):
 
 @dataclass(slots=True)
 class Layer:
-    """One executed block that is not final yet."""
+    """An executed block that is not final yet."""
 
     parent: "Layer | None"
-    """None if its parent is the last final block."""
+    """None if the parent is the last final block."""
     header: Header
     result: Result
     link: Link
     bodies: Sequence[CheckedBody]
     changes: BlockResult
     rows: Pairs
-    """Rows to write when the block becomes final; None deletes."""
+    """Rows to write when the block becomes final. None marks a deletion."""
     state: MapLayer
     transactions: Tree
     outcomes: Tree
     record: BlockRecord | None = None
-    """The block as stored; None until it is final."""
+    """The stored form of the block, or None until it is final."""
 
     @property
     def closes(self) -> bool:
-        """Whether it is the last block of its epoch."""
+        """True if this is the last block of its epoch."""
         return self.result.next_epoch != NO_CHANGE
 
     def tally(self) -> dict[str, object]:
-        """Return counts for the trace: all transactions, those settled, and those rejected by reason code."""
+        """Return the block's transaction counts for tracing: total, settled, and rejected by reason
+        code.
+        """
         counts = Counter(self.changes.reasons)
         settled = counts.pop(0, 0)
         rejected = {BY_NUMBER[reason].code: count for reason, count in counts.items()}
         return {"transactions": len(self.bodies), "settled": settled, "rejected": rejected}
 
     def data(self) -> BlockData:
-        """Return the block as members send it to each other."""
+        """Return the block in the form used in proposals."""
         return BlockData(self.header, self.result, b"".join([body.body_id for body in self.bodies]))
 
 
 class LayeredState:
-    """Implements `contracts.StateReader`: looks in the layers, newest first, then in the certified ledger."""
+    """A `contracts.StateReader` that searches the non-final layers, newest first, and then the
+    certified state.
+    """
 
     __slots__ = ("_base", "_changes", "_times_ms")
 
@@ -120,12 +125,16 @@ class LayeredState:
 
     def consumed(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
         above = [each.consumed[start_ms] for each in self._changes if start_ms in each.consumed]
-        opened = present(own(OPEN_WINDOW, self.record(window_key(start_ms))), "no such window")
+        opened = present(
+            own(OPEN_WINDOW, self.record(window_key(start_ms))), "the expiry window has no record"
+        )
         return self._base.windows.consumed(start_ms, begin, end, above[::-1], opened)
 
 
 def standing_on(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
-    """Return the layers above the block that has just become final; parents come before their children."""
+    """Return the layers that descend from the newly final block, with parents before their
+    children.
+    """
     kept: dict[Link, Layer] = {}
     for link, layer in layers.items():
         if layer.parent is final:

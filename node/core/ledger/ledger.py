@@ -1,8 +1,9 @@
-"""One node's ledger: the certified state, and the executed blocks above it that are not final yet.
+"""One node's ledger: the certified state and the executed but non-final blocks above it.
 
-Decided here: a block may be executed on any known parent, and its layer is dropped when another block becomes final
-at its height. Proofs and clients' reads use the certified state only. Not here: whether a block may be voted for
-(`judging`), when it is final (consensus), the contracts themselves.
+A block may be executed on any known parent, and its layer is discarded if another block becomes
+final at that height. Proofs and client reads use only the certified state.
+`node.core.proposals.judging` decides whether to vote for a block, consensus decides when it is
+final, and `contracts` defines the state transition.
 """
 
 from collections.abc import Callable, Sequence
@@ -51,11 +52,13 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Ledger:
-    """One node's ledger of one lane."""
+    """One node's copy of the ledger for one lane."""
 
     def __init__(self, genesis: Genesis, store: Store) -> None:
-        """Load the ledger from the database, or begin one if there is none. Raises `OperationalError` if it is
-        damaged or belongs to another network."""
+        """Load the ledger from the database, or initialize it if the database is empty.
+
+        Raises `OperationalError` if the ledger is damaged or belongs to another network.
+        """
         self.genesis = genesis
         self.chain = chain_of(genesis_hash(genesis))
         self.store = store
@@ -63,13 +66,13 @@ class Ledger:
         self.blocks = FinalBlocks(self.rows, genesis.created_ms)
         self.state = CertifiedState(self.rows, self.highest, id_reserved_ms(genesis.parameters))
         self.account: Callable[[bytes], Account | None] = self.state.account
-        """Returns the certified account, or None."""
+        """Returns a certified account, or None."""
         self.layers: dict[Link, Layer] = {}
-        """Executed blocks that are not final, by link; a parent comes before its children."""
+        """Executed but non-final blocks by hash, with parents before their children."""
         self.members = MemberSet.from_genesis(genesis)
-        """Members of the epoch that the next block belongs to."""
+        """The validator set for the next block."""
         self.voters = genesis.members
-        """The same members with their names, banks and TLS keys."""
+        """The same validators, with their names, banks and TLS keys."""
         final = store.get(schema.FINAL)
         if final is None:
             self._begin()
@@ -78,15 +81,17 @@ class Ledger:
             try:
                 self._load(final)
             except (OperationalError, InvariantError, Refused, ValueError, OverflowError) as error:
-                # msgspec's errors are ValueErrors; so are those about seeds and heights that no genuine row has.
+                # ValueError covers msgspec's errors, and also invalid seeds and heights in corrupt
+                # rows.
                 raise OperationalError(
-                    f"the stored ledger is damaged: {error}. `tallystick ledger verify` names the record,"
-                    f" `tallystick ledger repair` makes the ledger again from certified blocks"
+                    f"the stored ledger is damaged: {error}. Run `tallystick ledger verify` to "
+                    "find the damaged record, and `tallystick ledger repair` to rebuild the "
+                    "ledger from certified blocks"
                 ) from error
         self.state.ids.began_ms = self.time_ms
 
     def _begin(self) -> None:
-        """Write height 0: the state that the genesis document describes."""
+        """Write the genesis state at height 0."""
         self.state.begin(first_state(self.genesis))
         link = genesis_link(genesis_hash(self.genesis), self.state.root)
         self.blocks.begin(link)
@@ -94,18 +99,20 @@ class Ledger:
         self.rows.unsaved[schema.FINAL] = bytes(8) + link
 
     def _load(self, final: bytes) -> None:
-        """Rebuild the trees from what is stored, and compare with the last certified root."""
+        """Rebuild the Merkle trees from the database and verify them against the last certified
+        state root.
+        """
         record = self.blocks.load(final)
         self.state.load_map()
         if record is not None and self.state.root != record.result.state_root:
-            raise OperationalError("the stored state does not give the certified state root")
+            raise OperationalError("the stored state does not match the certified state root")
         for expected, (_, value) in enumerate(self.store.scan(schema.EPOCH), start=1):
             self._begin_epoch(EPOCH_STEP.decode(value).members)
             if self.members.epoch != expected:
-                raise OperationalError(f"the members of epoch {expected} are missing")
+                raise OperationalError(f"the validator set of epoch {expected} is missing")
         self.state.load(self.time_ms)
 
-    # -- the last final block ------------------------------------------------------------------------------------------
+    # -- The last final block ----------------------------------------------------------------------
 
     @property
     def height(self) -> Height:
@@ -114,56 +121,65 @@ class Ledger:
 
     @property
     def link(self) -> Link:
-        """Link of the last final block."""
+        """Hash of the last final block."""
         return self.blocks.link
 
     @property
     def time_ms(self) -> int:
-        """Block time of the last final block."""
+        """Timestamp of the last final block."""
         return self.blocks.time_ms
 
     @property
     def first(self) -> int:
-        """Height of the first block that is here."""
+        """Height of the first stored block."""
         return self.blocks.first
 
     def block(self, height: int) -> BlockRecord | None:
-        """Return a final block, or None if it is not here."""
+        """Return the final block at `height`, or None if it is not stored on this node."""
         return self.blocks.get(height)
 
     def may_have_forgotten(self, valid_until_ms: int) -> bool:
-        """Return whether a transaction with this deadline may be in a block that this node no longer has."""
+        """Return whether a transaction with this deadline could be in a block that this node has
+        pruned.
+        """
         horizon, validity_ms = self.blocks.horizon, self.genesis.parameters.max_validity_ms
         return horizon is not None and valid_until_ms <= horizon.header.time_ms + validity_ms
 
-    # -- layers --------------------------------------------------------------------------------------------------------
+    # -- Layers ------------------------------------------------------------------------------------
 
     def highest(self) -> int:
-        """Return the height of the highest executed block, final or not."""
+        """Return the height of the highest executed block, whether or not it is final."""
         return max((layer.header.height for layer in self.layers.values()), default=self.height)
 
     def knows(self, link: Link) -> bool:
         return link == self.link or link in self.layers
 
     def parent_of(self, link: Link) -> tuple[int, int]:
-        """Return (height, time_ms) of the last final block or layer with this link."""
+        """Return (height, time_ms) of the block with hash `link`, which must be the last final
+        block or a layer.
+        """
         if link == self.link:
             return self.height, self.time_ms
         header = self.layers[link].header
         return header.height, header.time_ms
 
     def epoch_after(self, link: Link) -> Epoch:
-        """Return the epoch of the block after the last final block or layer with this link."""
+        """Return the epoch of a child of the block with hash `link`, which must be the last final
+        block or a layer.
+        """
         if link == self.link:
             return self.members.epoch
         layer = self.layers[link]
         return Epoch(layer.header.epoch + layer.closes)
 
     def step_to(self, epoch: int) -> EpochStep:
-        """Return the step that opened an epoch, from 1 to the present one: the last block before it, and its
-        members."""
+        """Return the transition into `epoch`: the last block of the previous epoch and the new
+        validator set.
+
+        `epoch` must be between 1 and the current epoch.
+        """
         stored = self.rows.get(schema.at_height(schema.EPOCH, epoch))
-        return EPOCH_STEP.decode(present(stored, "an epoch without its step"))
+        return EPOCH_STEP.decode(present(stored, "the transition record of an epoch is missing"))
 
     def _begin_epoch(self, opens: EpochMembers) -> None:
         self.members, self.voters = MemberSet.of(opens, self.genesis.engine), opens.members
@@ -172,7 +188,7 @@ class Ledger:
         return LayeredState(self.state, None if link == self.link else self.layers[link])
 
     def history_root_after(self, link: Link) -> bytes:
-        """Return the history root that belongs in the header of a child of `link`."""
+        """Return the history root for the header of a child of the block `link`."""
         return self.blocks.history.root_with([tree_leaf(each) for each in self._links_to(link)])
 
     def _links_to(self, link: Link) -> list[Link]:
@@ -185,14 +201,18 @@ class Ledger:
     def block_fault(
         self, parent: Link, time_ms: int, bodies: Sequence[CheckedBody]
     ) -> RejectReason | None:
-        """Return why a block with these transactions is not valid on `parent`, or None (`contracts.check_block`)."""
+        """Return the reason why a block with these transactions is invalid on top of `parent`, or
+        None if it is valid (`contracts.check_block`).
+        """
         return check_block(self.state_at(parent), self._input(parent, time_ms, bodies))
 
     def execute(
         self, parent: Link, time_ms: int, proposer: NodeId, bodies: Sequence[CheckedBody]
     ) -> Layer:
-        """Execute a block on `parent`, and keep and return it as a layer. The same arguments give the same link on
-        every node and in every release."""
+        """Execute a block on top of `parent`, and store and return it as a layer.
+
+        The same arguments produce the same block hash on every node and in every release.
+        """
         above = None if parent == self.link else self.layers[parent]
         block = self._input(parent, time_ms, bodies)
         self.state.accounts.fetch(
@@ -222,7 +242,7 @@ class Ledger:
         link = link_of(header, result)
         known = self.layers.get(link)
         if known is not None:
-            return known  # other layers may be above it
+            return known  # other layers may be built on it
         layer = Layer(
             above, header, result, link, bodies, changes, rows, state, transactions, outcomes
         )
@@ -243,17 +263,27 @@ class Ledger:
             len(genesis.assets),
         )
 
-    # -- becoming final ------------------------------------------------------------------------------------------------
+    # -- Finalization ------------------------------------------------------------------------------
 
     def apply(self, link: Link, certificate: Certificate) -> Layer:
-        """Make the layer directly above the certified state final, and return it. Its rows are written with the next
-        batch."""
+        """Finalize and return the layer directly above the certified state. Its rows are written
+        with the next write batch.
+        """
         layer = self.layers[link]
         invariant(layer.parent is None, "a block became final before its parent", link=link)
-        invariant(layer.header.parent_link == self.link, "final block on another parent", link=link)
-        # Block and certificate belong to one epoch, since the block that closes an epoch has no child before it is final.
+        invariant(
+            layer.header.parent_link == self.link,
+            "the final block's parent is not the last final block",
+            link=link,
+        )
+        # The block and its certificate are always from the same epoch, because an epoch's last
+        # block has no child until it is final.
         epochs = (layer.header.epoch, certificate.epoch)
-        invariant(epochs == (self.members.epoch,) * 2, "final in another epoch", epochs=epochs)
+        invariant(
+            epochs == (self.members.epoch,) * 2,
+            "the final block or its certificate is from a different epoch",
+            epochs=epochs,
+        )
         height, pairs = layer.header.height, self.rows.unsaved
         self.state.apply(layer)
         bodies, changes = tuple([body.raw for body in layer.bodies]), layer.changes
@@ -268,14 +298,19 @@ class Ledger:
         self.layers = standing_on(layer, self.layers)
         opens = layer.changes.next_members
         if opens is not None:
-            invariant(certificate.link == link, "an epoch ends without its own certificate")
+            invariant(
+                certificate.link == link,
+                "the last block of an epoch was finalized without its own certificate",
+            )
             step = EpochStep(layer.header, layer.result, certificate, opens)
             pairs[schema.at_height(schema.EPOCH, opens.epoch)] = EPOCH_STEP.encode(step)
             self._begin_epoch(opens)
         return layer
 
     def apply_up_to(self, certificate: Certificate) -> list[Layer]:
-        """Make the layer that the certificate names final, and all layers below it. Returns them, lowest first."""
+        """Finalize the certified layer and all layers below it, and return them in ascending
+        order.
+        """
         path: list[Link] = []
         layer: Layer | None = self.layers[certificate.link]
         while layer is not None:
@@ -284,9 +319,10 @@ class Ledger:
         return [self.apply(link, certificate) for link in reversed(path)]
 
     def forget(self, pairs: Pairs, read_at: int) -> None:
-        """Delete or change old rows with the next batch. `read_at` is the height at which `pairs` were read.
+        """Apply pruning changes with the next write batch. `read_at` is the height at which `pairs`
+        was computed.
 
-        Rows of ids that were taken again since then are kept.
+        Rows of ids that have been reused since then are kept.
         """
         pairs = self.state.ids.without_retaken(pairs, read_at)
         self.rows.unsaved.update(pairs)

@@ -1,9 +1,8 @@
-"""Reads the stored state at a start: turns every account and record into a leaf of the state map, whose root must be
-the last certified one.
+"""Loads the stored state at startup, turning every account and record into a leaf of the state map.
 
-Decided here: rows are read a few at a time, in the order in which the disk has them, so that a start needs hardly
-more memory than the node does afterwards. Not here: what the root is compared with (`ledger`,
-`node.upkeep.verify.chain`).
+Rows are read in small groups in disk order, so startup needs little more memory than normal
+operation. `node.core.ledger.ledger` and `node.upkeep.verify.chain` compare the resulting root with
+the last certified one.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,14 +20,16 @@ from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ports import Store
 
 TOGETHER: Final = 256
-"""Accounts whose leaves are hashed together."""
+"""Number of accounts whose leaves are hashed in one batch."""
 
 
 def leaves_in(
     store: Store, take: Callable[[bytes, bytes], AccountRow]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key hash, leaf hash) for every account and record, in no order. `take` gets each account's name and
-    row, and returns the decoded row."""
+    """Yield (key hash, leaf hash) for every account and record, in no particular order.
+
+    `take` is called with each account's id and stored row, and returns the decoded row.
+    """
     rows = ((key[1:], take(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT))
     while some := list(islice(rows, TOGETHER)):
         yield from leaves_of(some).items()
@@ -37,10 +38,11 @@ def leaves_in(
 
 
 def check_network(store: Store, genesis: Genesis) -> None:
-    """Raise `OperationalError` if the ledger belongs to another network than the genesis file, or is at a level that this release does
-    not know.
+    """Raise `OperationalError` if the ledger does not belong to the genesis file's network, or is
+    at a protocol level that this release does not support.
 
-    A ledger whose last final block cannot be read passes: other checks name the damage.
+    A ledger whose last final block is unreadable passes this check, because other checks report
+    that damage.
     """
     chain = chain_of(genesis_hash(genesis))
     try:
@@ -53,8 +55,9 @@ def check_network(store: Store, genesis: Genesis) -> None:
         return
     if found != chain:
         raise OperationalError(
-            f"this ledger is of another network (chain {found}) than the genesis file (chain {chain}). Name the file that it began"
-            f" with; nothing else is wrong"
+            f"this ledger belongs to a different network (chain {found}) than the genesis file "
+            f"(chain {chain}). Use the genesis file that the ledger was created with; the "
+            "ledger is not damaged"
         )
     if level > NEWEST:
         raise OperationalError(too_new(level))

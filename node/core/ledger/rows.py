@@ -1,4 +1,6 @@
-"""Reads the database's rows as the present step has changed them, and collects these changes for the next batch."""
+"""A write buffer over the database that collects the current step's changes and makes them visible
+to reads.
+"""
 
 from collections.abc import Set as AbstractSet
 
@@ -6,29 +8,36 @@ from tallystick.node.core.ports import Pairs, Store
 
 
 class Rows:
-    """Rows of the database, with changes that are not written yet. The caller that stores a step takes the changes
-    by `drain`."""
+    """Database rows overlaid with unwritten changes. The caller collects the changes with `drain`
+    when it persists a step.
+    """
 
     __slots__ = ("store", "unsaved")
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self.unsaved: Pairs = {}
-        """Changed rows, which the next batch must write."""
+        """Changed rows that the next write batch must include."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the row, or None if there is none, or if this step deletes it."""
+        """Return the value of a row, or None if it does not exist or the current step deletes
+        it.
+        """
         return self.unsaved[key] if key in self.unsaved else self.store.get(key)
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """Return rows of some of these keys, all of one table: see `Store.found`."""
+        """Read in bulk the rows that are cheap to fetch among `keys`, which must be in one table.
+        See `Store.found`.
+        """
         return self.store.found(keys.difference(self.unsaved))
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Return those of these keys, all of one table, that surely have no row: see `Store.lacking`."""
+        """Return those of `keys`, which must be in one table, that definitely have no row. See
+        `Store.lacking`.
+        """
         return self.store.lacking(keys).difference(self.unsaved)
 
     def drain(self) -> Pairs:
-        """Return the changes, and forget them here."""
+        """Return the buffered changes and clear the buffer."""
         pairs, self.unsaved = self.unsaved, {}
         return pairs

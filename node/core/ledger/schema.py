@@ -1,62 +1,78 @@
-"""Names all rows that the core stores in the database. A key is a one-letter table and a name of fixed length.
+"""The key layout of the node's database. A key is a one-letter table prefix followed by a
+fixed-length name.
 
-In the descriptions, "+ account (20) → …" means: after the table's letter the key has an account of 20 bytes, and the
-row's value follows the arrow. Values are canonical msgpack unless said otherwise; integers inside keys are
-big-endian, so that scans ascend.
+In the descriptions below, "+ account (20) → …" means that the prefix is followed by a 20-byte
+account id, and that the row's value is what follows the arrow. Values are canonical msgpack unless
+stated otherwise. Integers in keys are big-endian, so scans return them in ascending order.
 """
 
 from collections.abc import Callable
 from struct import Struct as Packing
 
 FINAL = b"m/final"
-"""Height (8 bytes) and link (32) of the last final block."""
+"""Height (8 bytes) and hash (32) of the last final block."""
 ENGINE = b"m/engine"
 GUARD = b"m/guard"
-"""The database's copy of the guard's record. The copy beside the key may never be ahead of this one."""
+"""The database's copy of the double-sign guard's record. The copy next to the vote key must never
+be ahead of it.
+"""
 
 HORIZON = b"m/horizon"
-"""The highest block that has been deleted (`horizon`). No row: all blocks are here."""
+"""The pruning boundary (`node.core.ledger.horizon`). Absent if all blocks are stored."""
 WINDOWS_FROM = b"m/windows-from"
-"""The oldest window entries that are here: start of the window in ms (8 bytes), and number of the first row in it
-(8). No row: all are here."""
+"""The oldest stored expiry window row: window start in ms (8 bytes) and row number (8). Absent if
+none have been pruned.
+"""
 WHOLE_FROM = b"m/whole-from"
-"""Height (8 bytes) from which on blocks are stored with their transactions. No row: all stored blocks are
-(`outlines`)."""
+"""The lowest height (8 bytes) at which blocks are stored with their transactions and not as
+outlines. Absent if all stored blocks are complete.
+"""
 JOINING = b"m/joining"
-"""How far a ledger that is being joined has come (`node.upkeep.join.snapshots`). A ledger that a node uses never has
-this row."""
+"""The progress of a snapshot download (`node.upkeep.join.snapshots`). Never present in a ledger
+that is in use.
+"""
 
 CHECKPOINT_SAID = b"m/checkpoint-said"
-"""Our newest share of a checkpoint. It is stored before it is sent, and nothing is signed below its height."""
+"""Our latest checkpoint signature share. It is stored before it is sent, and no checkpoint below
+its height is signed.
+"""
 CHECKPOINT_NEWEST = b"m/checkpoint-newest"
-"""Height (8 bytes) of the newest checkpoint that we have."""
+"""Height (8 bytes) of the latest stored checkpoint."""
 
 ACCOUNT = b"a"
 """+ account (20) → [height of last write, seed, value]."""
 RECORD = b"r"
-"""+ key of the state map → value."""
+"""+ state map key → value."""
 TAKEN = b"t"
-"""+ account (20) + id (32) → digest (32), height (8), index (4), time of that block in ms (8)."""
+"""+ account (20) + id (32) → digest (32), height (8), index (4), block timestamp in ms (8)."""
 REJECTED = b"x"
-"""+ body id (32) of a transaction that was rejected without taking its id → height (8), index (4), valid_until_ms (8)."""
+"""+ body id (32) of a transaction rejected without consuming its id → height (8), index (4),
+valid_until_ms (8).
+"""
 ENDED = b"f"
-"""+ digest (32) of a payment that waited → height (8), index (4) of its final outcome, time of that block in ms (8)."""
+"""+ digest (32) of a held payment → height (8) and index (4) of its final outcome, block timestamp
+in ms (8).
+"""
 CONSUMED = b"w"
-"""+ start of a window in ms (8) + number of the row in it (8) → the entries that one block consumed there, joined."""
+"""+ window start in ms (8) + row number (8) → the concatenated entries that one block consumed in
+that window.
+"""
 BLOCK = b"B"
-"""+ height (8) → `ledger.BlockRecord`."""
+"""+ height (8) → `BlockRecord`."""
 LINK = b"H"
-"""+ height (8) → link (32). That of height 0 always stays."""
+"""+ height (8) → block hash (32). The row for height 0 is never pruned."""
 EPOCH = b"E"
-"""+ epoch (8), from 1 on → `network.proofs.receipts.EpochStep`: the block that opened it, and who votes in it."""
+"""+ epoch (8), starting at 1 → `network.proofs.receipts.EpochStep`: the block that opened the
+epoch, and its validator set.
+"""
 PENDING = b"p"
-"""+ link (32) → block bytes kept before a vote."""
+"""+ block hash (32) → a non-final block, persisted before voting for it."""
 EVIDENCE = b"e"
 """+ epoch (8), signer (2), kind (1), view (8), height (8) → `network.proofs.evidence.Evidence`."""
 CHECKPOINT = b"c"
 """+ height (8) → `network.proofs.checkpoints.KeptCheckpoint`."""
 BATCH = b"q"
-"""+ batch digest (32) → list of raw transactions that are not ordered yet."""
+"""+ batch digest (32) → list of raw transactions that have not been ordered yet."""
 
 _HEIGHT = Packing(">Q")
 _ROW = Packing(">QQ")
@@ -72,13 +88,16 @@ def height_in(key: bytes) -> int:
 
 
 def consumed_row(start_ms: int, number: int) -> bytes:
-    """Return the key of a window's row. Rows are numbered from 0, so each is found by its own name: a sealed store
-    hides their order."""
+    """Return the key of an expiry window's row.
+
+    Rows are numbered from 0 so that each can be read by key, because an encrypted store does not
+    preserve key order.
+    """
     return CONSUMED + row(start_ms, number)
 
 
 row: Callable[[int, int], bytes] = _ROW.pack
-"""Packs (start of a window in ms, number of the row in it) into 16 bytes."""
+"""Packs (window start in ms, row number) into 16 bytes."""
 
 
 def row_in(value: bytes) -> tuple[int, int]:
@@ -87,7 +106,7 @@ def row_in(value: bytes) -> tuple[int, int]:
 
 
 place: Callable[[int, int, int], bytes] = _PLACE.pack
-"""Packs (height, index, a time in ms) into 20 bytes."""
+"""Packs (height, index, time in ms) into 20 bytes."""
 
 
 def place_in(value: bytes, offset: int) -> tuple[int, int, int]:

@@ -1,1 +1,3 @@
-"""Transactions from the moment they come in until a block takes them, and the clients who wait for them."""
+"""The mempool: admission, storage and forwarding of pending transactions, and the clients that wait
+for them.
+"""

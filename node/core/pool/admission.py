@@ -1,8 +1,10 @@
-"""What a transaction must be before anybody orders it, as far as its own bytes can tell.
+"""Stateless validation of transactions, performed before they can be ordered.
 
-Decided here: canonical bytes, chain, lane, field bounds, the EIP-712 digest, and genuine signatures against the carried
-keys, sorted and each key once. One check per node and transaction, about 45 µs, off the proposal's critical path.
-Not here: what the ledger says of it (account, keys, id, deadlines): `replica` asks that of the certified state.
+It checks canonical encoding, chain id, lane and field limits, computes the EIP-712 digest, and
+verifies the signatures against the included keys, which must be sorted and unique. Each node checks
+each transaction once. This takes about 45 µs and is off the critical path of a proposal.
+
+Checks against the ledger state (account, keys, id and deadline) are in `node.core.pool.prechecks`.
 """
 
 from collections.abc import Sequence
@@ -23,7 +25,9 @@ from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody
 
 
 class BodyChecker:
-    """Checks raw transactions of one network. Pure; may run in another thread or process."""
+    """Verifies raw transactions for one network. It has no mutable state and may run in another
+    thread or process.
+    """
 
     __slots__ = ("_chain", "_digester", "_lane")
 
@@ -34,11 +38,15 @@ class BodyChecker:
         self._digester = Digester(Domain(self._chain, hash_))
 
     def check(self, raw: bytes) -> BodyVerdict:
-        """The checked transaction, or the reason why no honest node passes it on."""
+        """Verify one raw transaction and return it decoded, or return the reason why it is
+        invalid.
+        """
         return self.check_all([raw], [id_of(raw)])[0]
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId]) -> list[BodyVerdict]:
-        """`check` of each; `ids` are their names. What is common to many transfers is done for all of them at once."""
+        """Verify several raw transactions, whose body ids are `ids`. Work that transfers have in
+        common is done in bulk.
+        """
         digests = self._digester.of_transfers(raws)
         return [
             self._verdict(raw, body_id, digest)
@@ -46,7 +54,9 @@ class BodyChecker:
         ]
 
     def _verdict(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
-        """`digest`: None unless `raw` is known to be canonical, and this is its digest."""
+        """Verify one transaction. `digest` is its precomputed digest if `raw` is known to be
+        canonical, and None otherwise.
+        """
         try:
             transaction = decode(raw) if digest is None else decode_canonical(raw)
         except Refused as refused:
@@ -67,7 +77,9 @@ class BodyChecker:
 
 
 def _witness_fault(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
-    """The first fault of the signatures, None when every one is genuine."""
+    """Return the first problem with a transaction's signatures, or None if all of them are
+    valid.
+    """
     if len(witnesses) != 1:
         if not witnesses:
             return RejectReason.NO_SIGNATURE
@@ -84,7 +96,7 @@ def _witness_fault(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectRe
 
 
 def _signature_fault(witness: Witness) -> RejectReason:
-    """Why `verify_spend` said no."""
+    """Return the reason why `verify_spend` rejected a signature."""
     if not check_spend_key(witness.key):
         return RejectReason.BAD_KEY
     return (

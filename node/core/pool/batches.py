@@ -1,7 +1,9 @@
-"""Durable batches: a waiting transaction always has a database row, and every member gets a copy of it.
+"""Persists and forwards pending transactions in batches, so that each has a database row and every
+validator has a copy.
 
-Decided here: when a batch is written and sent on, when its row is deleted, and when clients hear `received` or `accepted`.
-Not here: where transactions come from (`from_clients`, `from_members`, `from_disk`).
+This module decides when a batch is written and forwarded, when its row is deleted, and when clients
+are told `received` or `accepted`. Transactions enter through `node.core.pool.from_clients`,
+`node.core.pool.from_members` and `node.core.pool.from_disk`.
 """
 
 from collections import Counter
@@ -26,12 +28,12 @@ from tallystick.node.core.pool.submissions import Submissions
 from tallystick.node.core.step import Step
 
 encode_bodies = msgspec.msgpack.Encoder().encode
-"""The value of a `schema.BATCH` row: the raw transactions of one batch."""
+"""Encodes the raw transactions of one batch as the value of a `schema.BATCH` row."""
 
 
 @dataclass(slots=True)
 class Batches:
-    """The pool together with the database rows that its transactions rest on."""
+    """The mempool together with the database rows that store its transactions."""
 
     ledger: Ledger
     pool: Mempool
@@ -39,22 +41,28 @@ class Batches:
     submissions: Submissions = field(default_factory=Submissions)
     forwarding: Forwarding = field(default_factory=Forwarding)
     arrived: list[BodyId] = field(default_factory=list)
-    """Transactions that entered the pool in this step; a proposal may have waited for them."""
+    """Transactions that entered the mempool in this step. A proposal may be waiting for them."""
 
-    # -- into the pool -------------------------------------------------------------------------------------------------
+    # -- Adding transactions -----------------------------------------------------------------------
 
     def add(self, arrivals: Iterable[WaitingTransaction]) -> None:
-        """Put transactions into the pool, all from one member."""
+        """Add transactions to the mempool. All of them must have arrived through the same
+        validator.
+        """
         ripe_ms = self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
         self.arrived.extend(self.pool.add(*arrivals, ripe_ms=ripe_ms))
 
     def add_stored(self, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
-        """Put transactions into the pool whose row is named by `digest`. `entry`: the member that took them from its client."""
+        """Add transactions that are stored in the batch row `digest` to the mempool. `entry` is the
+        validator that received them from a client.
+        """
         self.forwarding.keep(digest, len(bodies))
         self.add([WaitingTransaction(body, UNFILED, entry, digest) for body in bodies])
 
     def unknown(self, bodies: list[CheckedBody]) -> list[CheckedBody]:
-        """Return the transactions that may still be ordered: not waiting, not ordered before, not past their deadline."""
+        """Return the transactions that can still be ordered: those that are not already pending,
+        not already ordered and not expired.
+        """
         time_ms, ids = self.ledger.time_ms, {body.body_id for body in bodies}
         old = self.pool.waiting(ids) | self.ledger.state.rejected_without_id(ids)
         fresh = [
@@ -65,15 +73,17 @@ class Batches:
         taken = self.ledger.state.ids.watch({body.key for body in fresh})
         return [body for body in fresh if taken.get(body.key) != body.digest] if taken else fresh
 
-    # -- to the disk and to all members --------------------------------------------------------------------------------
+    # -- Persisting and forwarding -----------------------------------------------------------------
 
     def flush(self, now_ms: int, step: Step, force: bool = False) -> None:
-        """Write the batches that are due and send them to every member. `force`: also one that could still grow."""
+        """Persist the batches that are due and forward them to all validators. With `force`, also
+        flush a batch that is not due yet.
+        """
         forwarding = self.forwarding
         while forwarding.due(now_ms) or (force and forwarding.outgoing):
             leaving, wanted = forwarding.next_batch()
             for body_id in leaving.keys() - self.pool.waiting(leaving):
-                del leaving[body_id]  # it became final through another member's batch
+                del leaving[body_id]  # already final via another validator's batch
             if not leaving:
                 continue
             ids, raws = tuple(leaving), tuple(leaving.values())
@@ -88,12 +98,14 @@ class Batches:
             step.durable.received.append(ids)
 
     def _readers(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:
-        """Return the members that may get this batch, or None if all may. What not all may get is alone in its batch."""
+        """Return the validators that may receive this batch, or None if all may. A restricted
+        transaction is always alone in its batch.
+        """
         body = self.pool.checked(ids[0])
         return None if body is None else readers_of(body.transaction)
 
     def on_received(self, ids: tuple[BodyId, ...], step: Step) -> None:
-        """A batch of our own is durable here: tell the clients who wait for that."""
+        """Notify waiting clients that one of our own batches is now durable on this node."""
         digest = batch_digest(ids)
         batch = self.forwarding.out.get(digest)
         self.submissions.received(ids)
@@ -103,16 +115,20 @@ class Batches:
                 self.tell_acceptance(digest, batch)
 
     def tell_acceptance(self, digest: bytes, batch: SentBatch) -> None:
-        """Tell waiting clients `accepted` if f+1 members have signed that they hold the batch."""
+        """Report `accepted` to waiting clients if f+1 validators have signed that they store the
+        batch.
+        """
         if self.holding.enough(digest, batch):
             for body_id in batch.ids:
                 if self.submissions.awaited(body_id):
                     self.submissions.tell(accepted(body_id, digest, batch))
 
-    # -- out of the pool -----------------------------------------------------------------------------------------------
+    # -- Removing transactions ---------------------------------------------------------------------
 
     def remove(self, body_ids: Collection[BodyId], step: Step) -> list[WaitingTransaction]:
-        """Take transactions out of the pool, with the rows that no other transaction needs. Returns those that did wait."""
+        """Remove transactions from the mempool and delete batch rows that are no longer needed.
+        Return the transactions that were pending.
+        """
         removed = self.pool.remove(body_ids)
         if removed:
             self.ledger.state.ids.unwatch([waiting.body.key for waiting in removed])
@@ -120,9 +136,11 @@ class Batches:
         return removed
 
     def _release(self, batches: list[bytes], step: Step) -> None:
-        """Drop one reference per entry, and delete rows without references."""
+        """Release one reference for each entry in `batches`, and delete rows that have no
+        references left.
+        """
         if not batches:
-            return  # the usual case: transactions of our own clients had no row before
+            return  # the common case: our clients' transactions had no row yet
         for batch, count in Counter(batches).items():
             if batch and self.forwarding.release(batch, count):
                 step.pairs[schema.BATCH + batch] = None

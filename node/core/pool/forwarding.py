@@ -1,7 +1,8 @@
-"""Batches of clients' transactions, which go to every member as soon as they are checked.
+"""Groups verified client transactions into batches for forwarding to all validators.
 
-Decided here: how large a batch gets, who has signed that it holds which, and when the row of a batch may be deleted. Not here: when
-enough members hold one (`holding`).
+This module sets the batch size, records which validators have signed for each batch, and counts
+references to decide when a batch's row can be deleted. `node.core.pool.holding` decides when enough
+validators store a batch.
 """
 
 from collections.abc import Mapping
@@ -11,51 +12,57 @@ from itertools import islice
 from tallystick.network.wire.ids import BodyId, NodeId
 
 FLUSH_BODIES = 64
-"""A batch leaves when it has so many bodies …"""
+"""A batch is flushed as soon as it has this many transactions."""
 
 SEND_ON_MS = 1_000
-"""How often the oldest waiting transactions are sent to the leader once more."""
+"""How often the oldest pending transactions are resent to the leader."""
 
 SEND_ON_COUNT = 4 * FLUSH_BODIES
 
 FLUSH_MS = 2
-"""… or when its first one has waited so long."""
+"""A batch is flushed at the latest when its first transaction has waited this long."""
 
 
 @dataclass(slots=True)
 class SentBatch:
-    """A batch of our own clients' transactions that has gone to all members."""
+    """A batch of our own clients' transactions that has been forwarded to all validators."""
 
     ids: tuple[BodyId, ...]
     asked: bool
-    """The members were asked to sign that they hold it."""
+    """True if the validators were asked to sign that they store it."""
     durable: bool = False
-    """It is on our disk."""
+    """True once the batch is durable on this node."""
     claims: dict[NodeId, bytes] = field(default_factory=dict)
-    """Other members' signatures over `held_message`, not checked yet: that is done when a client waits for it."""
+    """Other validators' signatures of `held_message`, not verified yet. They are verified only when
+    a client waits for them.
+    """
     holders: dict[NodeId, bytes] = field(default_factory=dict)
-    """Signatures that were checked, and ours."""
+    """Verified signatures, including our own."""
 
 
 @dataclass(slots=True)
 class Forwarding:
-    """Our own batches, and how many waiting transactions each batch in the database still has."""
+    """Our outgoing batches, and the number of pending transactions in each stored batch."""
 
     outgoing: dict[BodyId, bytes] = field(default_factory=dict)
-    """The next batch, which still grows."""
+    """The transactions of the next batch, which is still being filled."""
     since_ms: int = 0
-    """When its first transaction came."""
+    """When the next batch's first transaction arrived."""
     wanted: bool = False
-    """A client waits until one of `outgoing` is accepted."""
+    """True if a client is waiting for a transaction in `outgoing` to be accepted."""
     alone: list[BodyId] = field(default_factory=list)
-    """Those of `outgoing` that leave in a batch of their own, since not every member gets them."""
+    """Transactions in `outgoing` that need a separate batch, because not every validator may
+    receive them.
+    """
     out: dict[bytes, SentBatch] = field(default_factory=dict)
-    """Our own batches by digest, while we count their holders."""
+    """Our sent batches by digest, kept while we collect signatures for them."""
     left: dict[bytes, int] = field(default_factory=dict)
-    """How many transactions of a batch still wait, by its digest."""
+    """Number of pending transactions in each batch, by batch digest."""
 
     def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, wanted: bool) -> None:
-        """Add transactions to the next batch. `wanted`: a client waits until they are accepted, so members are asked to sign."""
+        """Add transactions to the next batch. Set `wanted` if a client is waiting for `accepted`,
+        so that validators are asked to sign.
+        """
         if not bodies:
             return
         if not self.outgoing:
@@ -64,7 +71,9 @@ class Forwarding:
         self.wanted |= wanted
 
     def next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
-        """Take the next batch out. Returns it, and whether members are asked to sign for it."""
+        """Remove the next batch and return it, along with whether validators should be asked to
+        sign for it.
+        """
         if self.alone:
             body_id = self.alone.pop()
             return {body_id: self.outgoing.pop(body_id)}, self.wanted
@@ -82,15 +91,17 @@ class Forwarding:
 
     @property
     def deadline_ms(self) -> int | None:
-        """When the next batch is due at the latest; None if it is empty."""
+        """The latest time at which the next batch must be flushed, or None if it is empty."""
         return self.since_ms + FLUSH_MS if self.outgoing else None
 
     def keep(self, digest: bytes, count: int) -> None:
-        """Add `count` references to a batch in the database."""
+        """Add `count` references to a stored batch."""
         self.left[digest] = self.left.get(digest, 0) + count
 
     def release(self, digest: bytes, count: int = 1) -> bool:
-        """Drop `count` references. Returns True if none is left, so that the row may be deleted."""
+        """Release `count` references to a stored batch. Return True if none remain, so that its row
+        can be deleted.
+        """
         left = self.left.get(digest, 0) - count
         if left > 0:
             self.left[digest] = left

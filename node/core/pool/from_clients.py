@@ -1,8 +1,9 @@
-"""Transactions from this node's own clients.
+"""Admits transactions that this node's own clients submit.
 
-Decided here: how many are taken at once, and which are answered without being ordered: repeats, and what the certified state
-would reject. The contracts decide again when a block is executed. Not here: signatures (`admission`), what the certified state
-says (`prechecks`).
+It limits how many are accepted at a time, and responds without ordering to duplicates and to
+transactions that the certified state would reject. The contracts check everything again at
+execution. Signatures are verified in `node.core.pool.admission`, and state checks are in
+`node.core.pool.prechecks`.
 """
 
 from collections.abc import Callable
@@ -33,31 +34,35 @@ from tallystick.node.core.step import Step
 
 @dataclass(slots=True)
 class ClientIntake:
-    """Takes submissions, and answers them through `Batches.submissions`."""
+    """Accepts client submissions and responds to them through `Batches.submissions`."""
 
     batches: Batches
     checks: Checks
     clock: TimeOfDay
     is_awaited: Callable[[BodyId], bool]
-    """Whether a block that members may be bound to cannot go on without this transaction."""
+    """Returns whether a block that validators may already be locked on needs this transaction in
+    order to proceed.
+    """
     _checking: int = 0
-    """Transactions whose signatures are being checked."""
+    """Number of transactions whose signatures are being verified."""
     _checking_of: dict[ParticipantId, int] = field(default_factory=dict)
-    """The same for each bank's own clients."""
+    """The same count, per bank."""
 
     @property
     def room(self) -> int:
-        """How many more transactions this node takes now."""
+        """Number of additional transactions that this node can accept now."""
         pool = self.batches.pool
         return max(0, pool.room_of(pool.own) - self._checking)
 
     @property
     def has_room(self) -> bool:
-        """False if it is not worth reading a large request now."""
+        """False if the mempool is too full for a large request to be worth parsing."""
         return self.room >= ROOM_MIN
 
     def on_submit(self, submit: Submit, now_ms: int, step: Step) -> None:
-        """Ask for a check of what is new. Refuse what does not fit, before any signature is checked."""
+        """Request verification of a submission's new transactions. Those that exceed a limit are
+        refused before any signature is verified.
+        """
         batches, ids = self.batches, body_ids(submit.bodies)
         submissions = batches.submissions
         submissions.begin(submit.token, submit.wait, ids)
@@ -88,18 +93,22 @@ class ClientIntake:
     def on_checked(
         self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
-        """Signatures are checked: answer what can be answered now, and put the rest into the pool."""
+        """Handle verification results: respond to the transactions whose status is already known,
+        and add the rest to the mempool.
+        """
         batches, ids = self.batches, self.batches.ledger.state.ids
         self._count_checks(origin.participant, -len(verdicts))
         keys = {verdict.key for verdict in verdicts if isinstance(verdict, CheckedBody)}
         ids.watch(keys)
         self._take_in(origin, verdicts, now_ms)
         ids.unwatch([key for key in keys if not batches.pool.waits(key)])
-        # With no other check under way nothing will join this batch soon.
+        # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking)
 
     def on_gone(self, token: int) -> None:
-        """A client has stopped waiting: its last answer says how far each of its transactions has come."""
+        """Send a final response, with each transaction's current status, to a client that has
+        stopped waiting.
+        """
         batches = self.batches
         for body_id in batches.submissions.body_ids_of(token):
             waiting = batches.pool.get(body_id)
@@ -112,7 +121,7 @@ class ClientIntake:
         pool, submissions = batches.pool, batches.submissions
         fresh: dict[BodyId, WaitingTransaction] = {}
         filed: dict[int, int] = {}
-        """Bank → how many of them are its own."""
+        """Number of new transactions per bank."""
         batches.ledger.state.accounts.fetch(
             {each.transaction.account for each in verdicts if isinstance(each, CheckedBody)}
         )
@@ -121,7 +130,7 @@ class ClientIntake:
             found = self._answer_or_wait(verdict, origin.participant, now_ms)
             if (
                 isinstance(found, WaitingTransaction)
-                and origin.participant is None  # else its bank's room has been reserved
+                and origin.participant is None  # otherwise capacity was already reserved
                 and filed.get(found.bank, 0) >= pool.room_of_bank(found.bank)
             ):
                 found = Answer("refused", body_id, RejectReason.QUOTA_SPENT, BANK_IS_FULL)
@@ -142,12 +151,14 @@ class ClientIntake:
     def _answer_or_wait(
         self, verdict: BodyVerdict, participant: ParticipantId | None, now_ms: int
     ) -> Answer | WaitingTransaction:
-        """Return the answer if there is one already, or else the transaction as it will wait."""
+        """Return the response for a transaction if it is already known, or otherwise the mempool
+        entry to add.
+        """
         body_id, ledger = verdict.body_id, self.batches.ledger
         if isinstance(verdict, BadBody):
             return Answer("refused", body_id, verdict.reason, verdict.detail)
         if is_foreign(ledger, verdict.transaction.account, participant):
-            # First of all: this client must not learn what became of another bank's payment.
+            # Check this first: the client must not learn the outcome of another bank's payment.
             return Answer("refused", body_id, RejectReason.FOREIGN_ACCOUNT)
         known = known_outcome(ledger, verdict)
         if known is not None:
@@ -155,7 +166,8 @@ class ClientIntake:
         if (fault := young_name_fault(verdict.transaction)) is not None:
             return Answer("refused", body_id, RejectReason.BAD_FIELD, fault)
         if verdict.body_id not in self.batches.pool and self.is_awaited(verdict.body_id):
-            # Its deadline held when the block was made, and the block is judged by its own time: only the bytes are missing.
+            # Its deadline was valid when the block was built, and a block is validated against its
+            # own timestamp. Only the transaction's bytes are missing.
             return WaitingTransaction(verdict, bank_of(ledger, verdict), self.batches.pool.own, b"")
         reason, bank = refusal(ledger, verdict, self.clock, now_ms)
         if reason is not None:
@@ -166,11 +178,12 @@ class ClientIntake:
         return WaitingTransaction(verdict, bank, self.batches.pool.own, b"")
 
     def _tell_progress(self, body_id: BodyId, token: int, index: int, now_ms: int) -> None:
-        """Answer a repeat of a waiting transaction with how far it has come.
+        """Respond to a resubmitted pending transaction with its current status.
 
-        It is `received` once it has a row, since answers leave after all rows so far. It is `accepted` if f+1 members hold our
-        batch. A transaction that came from another member, or back from the disk, is in no batch of ours: if this client waits
-        for `accepted`, it is sent on in a new one.
+        It is `received` once it has a row, because responses are sent only after all earlier
+        writes. It is `accepted` if f+1 validators store our batch. A transaction that came from
+        another validator or was restored from disk is not in one of our batches, so it is forwarded
+        in a new batch if this client waits for `accepted`.
         """
         batches = self.batches
         submissions, forwarding = batches.submissions, batches.forwarding
@@ -190,7 +203,7 @@ class ClientIntake:
             forwarding.add({body_id: waiting.body.raw}, now_ms, wanted=True)
 
     def _may_wait_for(self, body_id: BodyId, participant: ParticipantId | None) -> bool:
-        """Return whether the transaction waits and is of this client's bank."""
+        """Return whether the transaction is pending and belongs to the client's bank."""
         waiting = self.batches.pool.get(body_id)
         return waiting is not None and not is_foreign(
             self.batches.ledger, waiting.body.transaction.account, participant

@@ -1,4 +1,6 @@
-"""Transactions that waited when this node stopped: after a restart their batches are checked and waited for again."""
+"""Restores pending transactions after a restart, by verifying the stored batches again and adding
+them to the mempool.
+"""
 
 from dataclasses import dataclass
 
@@ -16,26 +18,29 @@ _BODIES = msgspec.msgpack.Decoder(list[bytes])
 
 @dataclass(slots=True)
 class DiskIntake:
-    """Reads back the `schema.BATCH` rows."""
+    """Restores the mempool from the `schema.BATCH` rows."""
 
     batches: Batches
     checks: Checks
 
     def restart(self, step: Step) -> None:
-        """Ask for a check of every batch that the database has."""
+        """Request verification of every batch in the database."""
         for key, value in list(self.batches.ledger.store.scan(schema.BATCH)):
             origin = FromDisk(key[len(schema.BATCH) :])
             raws = tuple(_BODIES.decode(value))
             step.check(self.checks.begin(origin), raws, body_ids(raws))
 
     def on_checked(self, origin: FromDisk, verdicts: tuple[BodyVerdict, ...], step: Step) -> None:
-        """Put what may still be ordered into the pool; delete the row if that is nothing.
+        """Add a restored batch's orderable transactions to the mempool, and delete its row if there
+        are none.
 
-        What this release cannot read was good when it was stored, so a newer one wrote it, and has gone back. A block that its members are
-        bound to may rest on these bytes, and nobody else may have them: the row stays until a newer release reads it.
+        A transaction that this release cannot decode was valid when it was stored, so a newer
+        release wrote it before a downgrade. A block that validators are locked on may need it, and
+        this may be the only copy, so the row is kept until a newer release can read it.
         """
         batches = self.batches
-        # A client may have handed one in again: it needs this row until its new batch has one.
+        # A client may have resubmitted one of these transactions, which needs this row until its
+        # new batch is stored.
         batches.flush(0, step, force=True)
         good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
         if len(good) < len(verdicts):
@@ -45,5 +50,6 @@ class DiskIntake:
         if fresh:
             batches.add_stored(fresh, batches.pool.own, origin.batch)
         elif origin.batch not in batches.forwarding.left:
-            # Otherwise a member has sent the same batch on meanwhile, and it needs the row.
+            # Otherwise a validator has forwarded the same batch in the meantime, and the row is
+            # still needed.
             step.pairs[schema.BATCH + origin.batch] = None

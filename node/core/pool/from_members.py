@@ -1,7 +1,10 @@
-"""Transactions from other members: batches that they forward, and answers to our questions for single transactions.
+"""Admits transactions from other validators: forwarded batches, and responses to our requests for
+specific transactions.
 
-Decided here: how much of a member is taken, and when we sign that we hold its batch. Everything that a client could not hand in
-is dropped, and its sender noted. Not here: signatures (`admission`), what we give to others (`giving`).
+It limits how many are accepted from each validator and decides when we sign that we store a batch.
+Anything that a client could not have submitted is dropped, and its sender is reported. Signatures
+are verified in `node.core.pool.admission`, and `node.core.pool.giving` serves other validators'
+requests.
 """
 
 from collections.abc import Container
@@ -27,17 +30,21 @@ from tallystick.node.core.step import Step
 
 @dataclass(slots=True)
 class MemberIntake:
-    """Hears the messages about transactions, and sends ours on."""
+    """Handles transaction messages from other validators, and resends our pending transactions to
+    them.
+    """
 
     batches: Batches
     checks: Checks
     clock: TimeOfDay
     given: Allowance = field(default_factory=lambda: Allowance(GIVEN_BYTES_MIN))
-    """How many transactions each member may still ask us for."""
+    """Rate limit on the transactions that each validator may request from us."""
     _checking: set[BodyId] = field(default_factory=set)
-    """Transactions whose signatures are being checked."""
+    """Transactions whose signatures are being verified."""
     _forwarded_by: dict[NodeId, int] = field(default_factory=dict)
-    """How many of them each member forwarded. They count against its bound, so that a flood cannot queue for checks."""
+    """How many of those each validator forwarded. They count against its limit, so that a flood
+    cannot build up a verification backlog.
+    """
 
     def on_frame(
         self,
@@ -47,10 +54,11 @@ class MemberIntake:
         now_ms: int,
         step: Step,
     ) -> None:
-        """Handle one message. Raises `Refused` if the payload does not decode.
+        """Handle one transaction message from a validator. Raises `Refused` if the payload cannot
+        be decoded.
 
-        `wanted`: the transactions that we asked for. An answer does not count against the sender's bound, so only these are taken
-        from it.
+        `wanted` contains the transactions that we requested. Responses do not count against the
+        sender's limit, so only these are accepted from a response.
         """
         match BODY_MESSAGE.decode(payload):
             case Forward(bodies, sign):
@@ -70,7 +78,9 @@ class MemberIntake:
     def on_checked(
         self, origin: FromMember, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
-        """Signatures are checked: put what is new into the pool, and sign for the batch if all of it is here."""
+        """Handle verification results: add new transactions to the mempool, and sign for the batch
+        if we now have all of it.
+        """
         self._checking.difference_update(origin.checked)
         if origin.forwarded:
             self._forwarded_by[origin.sender] -= len(origin.checked)
@@ -88,7 +98,8 @@ class MemberIntake:
             self.batches.add_stored(fresh, origin.sender, digest)
         if len(good) != len(verdicts):
             step.note("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(good))
-            # An honest member checks what it passes on, and each such check costs us as much as a good one.
+            # An honest validator verifies what it forwards, and an invalid transaction costs us as
+            # much to verify as a valid one.
             return step.note("peer-garbage", peer=origin.sender, reason="bad-bodies")
         if len(timely) != len(good):
             return step.note("too-far-bodies", sender=origin.sender, bad=len(good) - len(timely))
@@ -99,8 +110,12 @@ class MemberIntake:
         return None
 
     def _may_wait(self, body: CheckedBody, origin: FromMember) -> bool:
-        """Return whether a transaction may wait here by its kind: the level has it, it is a raise that would settle, or we asked for it,
-        since a block holds it. The level may be higher at its sender."""
+        """Return whether a transaction of this type may enter the mempool.
+
+        It may if the current protocol level supports the type, if it is a protocol upgrade that
+        would succeed, or if we requested it because a block contains it. The sender may be at a
+        higher level than we are.
+        """
         if type(body.transaction) in self.batches.pool.kinds or not origin.forwarded:
             return True
         ledger = self.batches.ledger
@@ -108,13 +123,13 @@ class MemberIntake:
         return raises and ledger.block_fault(ledger.link, ledger.time_ms, [body]) is None
 
     def is_being_checked(self, body_id: BodyId) -> bool:
-        """Return whether the transaction has come and its signatures are being checked."""
+        """Return whether the transaction has arrived and its signatures are being verified."""
         return body_id in self._checking
 
     def send_oldest(self, to: NodeId, arrived_before: int, count: int, step: Step) -> int:
-        """Send a member the transactions that have waited longest, once more.
+        """Resend the oldest pending transactions to a validator.
 
-        Returns the arrival number up to which it has now been sent everything that waits.
+        Return the arrival number up to which all pending transactions have now been sent to it.
         """
         raws, up_to = self.batches.pool.oldest(arrived_before, count)
         for at in range(0, len(raws), 4 * FLUSH_BODIES):
@@ -142,7 +157,9 @@ class MemberIntake:
         step: Step,
         sign: bool,
     ) -> None:
-        """Ask for a check of the transactions that neither wait nor are being checked."""
+        """Request verification of the transactions that are neither pending nor already being
+        verified.
+        """
         pool, ids = self.batches.pool, forwarded or body_ids(bodies)
         fresh = dict(zip(ids, bodies, strict=True))
         for body_id in pool.known(ids) | (self._checking & fresh.keys()):
@@ -157,9 +174,11 @@ class MemberIntake:
             self._sign_held(sender, forwarded, step)
 
     def _deadline_ms_max(self, now_ms: int) -> int:
-        """The latest deadline that an honest member takes from a client, however its clock differs from ours.
+        """Return the latest deadline that an honest validator could have accepted from a client,
+        allowing for clock differences.
 
-        A later one could not be ordered for years and would wait here all that time.
+        A transaction with a later deadline might not be orderable for years, and would stay in the
+        mempool all that time.
         """
         ledger = self.batches.ledger
         parameters = ledger.genesis.parameters
@@ -167,7 +186,9 @@ class MemberIntake:
         return latest_ms + parameters.max_validity_ms + parameters.late_ms
 
     def _sign_held(self, sender: NodeId, ids: tuple[BodyId, ...], step: Step) -> None:
-        """Sign that we hold the batch: all of it is in our pool or on our ledger, so durable once this step is."""
+        """Sign that we store the batch. All of its transactions are in our mempool or ledger, so
+        they are durable once this step is.
+        """
         self.batches.flush(0, step, force=True)
         digest = batch_digest(ids)
         held = Held(digest, self.batches.holding.signature(digest))

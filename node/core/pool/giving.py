@@ -1,6 +1,7 @@
-"""Answers members that ask for single waiting transactions, as long as they do not ask for too much.
+"""Serves other validators' requests for specific pending transactions, subject to a rate limit.
 
-Not here: final blocks (`serving`), whom we ask ourselves (`asking`).
+`node.core.sharing.serving` serves final blocks, and `node.core.sharing.asking` sends our own
+requests.
 """
 
 from typing import Final
@@ -15,7 +16,9 @@ from tallystick.node.core.pool.raises import readers_of
 from tallystick.node.core.step import Step
 
 GIVEN_BYTES_MIN: Final = 16 * 1024
-"""Every answer counts as at least so much, which allows 1,000 questions/s. An honest member asks again after 150 ms."""
+"""The minimum size charged for a response, which allows 1,000 requests per second. An honest
+validator retries after 150 ms.
+"""
 
 
 def give(
@@ -26,7 +29,10 @@ def give(
     now_ms: int,
     step: Step,
 ) -> None:
-    """Send those of the transactions that wait here. An id that is named twice is answered once: 512 copies of a large one would be 4 MB."""
+    """Send a validator the requested transactions that are in our mempool.
+
+    Duplicate ids are answered once, because 512 copies of a large transaction would be 4 MB.
+    """
     if not allowance.may_have(to, now_ms):
         return step.note("peer-asks-too-much", peer=to)
     have = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
@@ -41,6 +47,6 @@ def give(
 
 
 def may_read(transaction: Transaction, member: NodeId) -> bool:
-    """Return whether a member may get the bytes of this transaction."""
+    """Return whether this transaction may be sent to the validator `member`."""
     readers = readers_of(transaction)
     return readers is None or member in readers

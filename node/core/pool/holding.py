@@ -1,7 +1,8 @@
-"""Signatures of members that they hold a forwarded batch, and when there are enough of them.
+"""Collects validators' signatures confirming that they store a forwarded batch.
 
-Among f+1 of them is an honest member, which sends the transactions on until they are ordered or past their deadline. Signatures are
-only checked when a client waits for them, and only as many as it needs. Not here: who waits (`submissions`).
+Any f+1 signers include an honest validator, which keeps forwarding the transactions until they are
+ordered or expire. Signatures are verified only when a client is waiting, and only as many as
+needed. `node.core.pool.submissions` tracks the waiting clients.
 """
 
 from dataclasses import dataclass
@@ -16,21 +17,23 @@ from tallystick.node.core.ports import VerifyVote, VoteSigner
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """Signs for batches that we hold, and counts other members' signatures."""
+    """Signs for the batches that we store, and verifies and counts other validators' signatures."""
 
     ledger: Ledger
     signer: VoteSigner
     verify: VerifyVote
 
     def signature(self, digest: bytes) -> bytes:
-        """Return our signature. The batch must be durable here, at the latest with this step."""
+        """Sign that we store the batch `digest`. The batch must be durable on this node by the end
+        of the current step.
+        """
         return self.signer.sign(self._message(digest))
 
     def enough(self, digest: bytes, batch: SentBatch) -> bool:
-        """Return whether f+1 members have signed that they hold the batch."""
+        """Return whether f+1 validators have signed that they store the batch."""
         members = self.ledger.members
         if self.signer.node not in members:
-            return False  # who does not vote signs nothing
+            return False  # a non-voter signs nothing
         message, holders, needed = self._message(digest), batch.holders, members.faults + 1
         if batch.durable and self.signer.node not in holders:
             holders[self.signer.node] = self.signer.sign(message)
@@ -45,6 +48,6 @@ class Holding:
 
 
 def accepted(body_id: BodyId, digest: bytes, batch: SentBatch) -> Answer:
-    """Return the answer for the client, with the signatures as evidence."""
+    """Return the `accepted` response for a client, with the validators' signatures as proof."""
     holders = tuple(sorted(batch.holders.items()))
     return Answer("accepted", body_id, holders=holders, batch=digest, siblings=batch.ids)

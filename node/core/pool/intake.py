@@ -1,8 +1,9 @@
-"""Transactions on their way into the pool and out of it.
+"""Routes transactions into the mempool, and removes them when a block becomes final.
 
-They come from clients (`from_clients`), from other members (`from_members`), or back from the disk after a restart
-(`from_disk`); their signatures are checked outside the core, and the result goes to whoever asked. Decided here: what leaves the
-pool when a block is final.
+Transactions come from clients (`node.core.pool.from_clients`), from other validators
+(`node.core.pool.from_members`), or from disk after a restart (`node.core.pool.from_disk`). Their
+signatures are verified outside the core, and each result is routed back to the source that
+requested it.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,7 +31,7 @@ from tallystick.node.core.step import Step
 
 
 class Intake:
-    """The three ways into one pool."""
+    """The mempool's three sources of transactions: clients, other validators and the disk."""
 
     __slots__ = ("batches", "checks", "clients", "clock", "disk", "members", "raises")
 
@@ -43,7 +44,9 @@ class Intake:
         clock: TimeOfDay,
         is_awaited: Callable[[BodyId], bool],
     ) -> None:
-        """`is_awaited`: whether a block that is not final rests on this transaction alone."""
+        """Create the intake. `is_awaited` returns whether a non-final block consists of only the
+        given transaction.
+        """
         self.clock = clock
         self.checks = Checks()
         self.batches = Batches(ledger, pool, Holding(ledger, signer, verify))
@@ -55,7 +58,7 @@ class Intake:
     def on_checked(
         self, token: int, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
-        """Give the result of a check to whoever asked for it."""
+        """Route verification results to the source that requested them."""
         origin = self.checks.end(token)
         if isinstance(origin, FromClient):
             self.clients.on_checked(origin, verdicts, now_ms, step)
@@ -65,7 +68,9 @@ class Intake:
             self.disk.on_checked(origin, verdicts, step)
 
     def on_final(self, layer: Layer, step: Step) -> None:
-        """A block is final: take its transactions out of the pool, and tell clients where their receipts are."""
+        """Remove a final block's transactions from the mempool, and tell waiting clients where
+        their receipts are.
+        """
         batches, header = self.batches, layer.header
         ledger, pool, submissions = batches.ledger, batches.pool, batches.submissions
         body_ids = [body.body_id for body in layer.bodies]
@@ -74,7 +79,8 @@ class Intake:
         places: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
         rivals = pool.rivals(layer.changes.taken)
         if rivals:
-            # Other bodies with the same digest are repeats, so their clients get the same receipt.
+            # Other encodings with the same digest are duplicates, so their clients get the same
+            # receipt.
             batches.remove([body_id for each in rivals.values() for body_id in each], step)
             places = [
                 (index, each)
@@ -97,5 +103,5 @@ class Intake:
 
 
 def _leads_to(waiting: WaitingTransaction) -> int:
-    """Return the level of a waiting raise."""
+    """Return the target level of a pending protocol upgrade."""
     return getattr(waiting.body.transaction, "level", 0)

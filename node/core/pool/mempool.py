@@ -1,8 +1,10 @@
-"""Transactions that wait to be ordered: bounded, fair between banks, and one for each digest.
+"""The mempool: a size-limited store of pending transactions that is fair between banks and orders
+each digest once.
 
-Every member has every waiting transaction, so any of them can lead. A block takes from the banks in turn, so a bank that sends very
-many cannot delay another bank's payment for long. Not here: whether a transaction is valid (`admission`), which client waits for it
-(`submissions`).
+Every validator has every pending transaction, so any of them can lead. Blocks are filled
+round-robin across banks, so a bank that submits a large volume cannot delay another bank's payment
+for long. `node.core.pool.admission` validates transactions, and `node.core.pool.submissions` tracks
+the clients that wait for them.
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
@@ -20,74 +22,99 @@ from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.node.core.events import CheckedBody
 
 OWN_WAITING_MAX = 1_500
-"""Transactions that this node took from clients and that are not final, their checks included. Four nodes together hold about
-a second of the network's best rate: more would only wait longer."""
+"""Maximum number of non-final transactions from this node's own clients, including those being
+verified. Four nodes together hold about one second of the network's peak throughput; a higher limit
+would only add latency.
+"""
 
 BANK_WAITING_MAX = OWN_WAITING_MAX * 4 // 5
-"""The same for one bank, so that the others always have room."""
+"""The same limit for a single bank, set lower so that capacity always remains for other banks."""
 
-BANK_IS_FULL = f"{BANK_WAITING_MAX} transactions of one bank may wait at a node: hand the others in once some are ordered."
-"""What a client is told when its transaction is refused for that."""
+BANK_IS_FULL = (
+    f"This bank has reached the limit of {BANK_WAITING_MAX} pending transactions on this node. "
+    "Submit the rest after some have been ordered."
+)
+"""The error message for a transaction that exceeds `BANK_WAITING_MAX`."""
 
 ROOM_MIN = OWN_WAITING_MAX // 8
-"""With less room than this a node says that it is full: reading a large request costs more than the few transactions of it bring."""
+"""With less free capacity than this, the node reports that it is full. Parsing a large request is
+not worth it for the few transactions that would fit.
+"""
 
 PEER_WAITING_MAX = 2 * OWN_WAITING_MAX
-"""The same for one other member; an honest one stays below half of it."""
+"""Maximum number of pending transactions from one other validator. An honest validator stays below
+half of this.
+"""
 
 GONE_REMEMBERED = 65_536
-"""Remember at most so many body ids of final transactions, and at least half as many. Copies of them still arrive for some seconds."""
+"""Maximum number of recently finalized body ids to remember; at least half as many are kept. Copies
+of these transactions keep arriving for a few seconds.
+"""
 
 STRANGER = -1
-"""In place of a bank, for transactions of unknown accounts, and those that their account's keys did not sign."""
+"""Placeholder bank id for transactions from unknown accounts, or not signed by their account's
+keys.
+"""
 
 UNFILED = -2
-"""In place of a bank, until somebody asks whose the transaction is. Only leaders do that often."""
+"""Placeholder bank id for transactions whose bank has not been looked up yet. Only leaders need
+that lookup often.
+"""
 
 
 class WaitingTransaction(Struct, gc=False):
-    """One transaction in the pool."""
+    """A pending transaction in the mempool."""
 
     body: CheckedBody
     bank: int
     entry: NodeId
-    """The member whose client handed it in, as far as we know; its bound pays for it."""
+    """The validator that received it from a client, as far as we know. It counts against that
+    validator's limit.
+    """
     batch: bytes
-    """Digest of the durable batch that holds it."""
+    """Digest of the stored batch that contains it."""
     number: int = 0
-    """Position in order of arrival."""
+    """Sequence number in order of arrival."""
 
 
 @dataclass(slots=True)
 class Mempool:
-    """The waiting transactions by body id, in order of arrival. Methods take many at once, since a call for each would cost more."""
+    """The pending transactions by body id, in order of arrival. Methods operate on many
+    transactions at a time to reduce call overhead.
+    """
 
     own: NodeId
     bank_of: Callable[[CheckedBody], int] = lambda _: STRANGER
-    """Returns the bank of a transaction, by the certified state."""
+    """Returns the bank of a transaction according to the certified state."""
     kinds: AbstractSet[type] = kinds_of(LEVELS[1])
-    """Kinds that blocks may hold, by the certified state."""
+    """The transaction types that blocks may contain at the certified protocol level."""
     apart: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
-    """Transactions of other kinds, which no queue holds: raises of the level (`raises`), and kinds that the level does not have yet."""
+    """Transactions that are kept out of the queues: protocol upgrades (see `raises`), and types
+    that the current level does not support yet.
+    """
     proposed: set[BodyId] = field(default_factory=set)
-    """Those of them that a proposal on the chosen path contains."""
+    """The transactions in `apart` that are in a proposal on the current chain."""
     arrived: int = 0
-    """How many have ever come in; a leader measures the load by it."""
+    """Total number of transactions received. The leader uses it to measure load."""
     _all: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
     _free: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
-    """May be ordered, and stand in no proposal on the chosen path."""
+    """Transactions that can be ordered and are not in a proposal on the current chain."""
     _early: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
-    """Deadline too far ahead of the ledger's time to be ordered yet."""
+    """Transactions that cannot be ordered yet, because their deadline is too far ahead of block
+    time.
+    """
     _by_entry: dict[NodeId, int] = field(default_factory=dict)
     _own_by_bank: dict[int, int] = field(default_factory=dict)
     _keys: set[bytes] = field(default_factory=set)
-    """account ‖ id of all. There may be fewer than transactions: one digest can wait in several bodies, signed twice or by a stranger."""
+    """The account ‖ id of every pending transaction. There may be fewer keys than transactions,
+    because one digest can be pending in several encodings, signed twice or with the wrong keys.
+    """
     _gone: set[BodyId] = field(default_factory=set)
-    """Body ids of the transactions that left last …"""
+    """Body ids of the most recently removed transactions."""
     _gone_before: set[BodyId] = field(default_factory=set)
-    """… and those before them."""
+    """The previous generation of `_gone`."""
     _next_expiry_ms: int = 0
-    """No waiting transaction has an earlier deadline."""
+    """A lower bound on the deadlines of all pending transactions."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -96,59 +123,69 @@ class Mempool:
         return body_id in self._all
 
     def waiting(self, body_ids: Iterable[BodyId]) -> set[BodyId]:
-        """Return those of them that wait."""
+        """Return the subset of `body_ids` that are pending."""
         return self._all.keys() & body_ids
 
     def known(self, body_ids: Collection[BodyId]) -> set[BodyId]:
-        """Return those that wait, or waited a few seconds ago: they need no second check."""
+        """Return the subset of `body_ids` that are pending or were removed in the last few seconds.
+        These need no second verification.
+        """
         gone = self._gone.intersection(body_ids), self._gone_before.intersection(body_ids)
         return self.waiting(body_ids).union(*gone)
 
     def waits(self, key: bytes) -> bool:
-        """Return whether a transaction with this account ‖ id waits."""
+        """Return whether a transaction with this account ‖ id is pending."""
         return key in self._keys
 
     @property
     def ready(self) -> int:
-        """How many may be ordered and stand in no proposal on the chosen path."""
+        """Number of transactions that can be ordered and are not in a proposal on the current
+        chain.
+        """
         return len(self._free)
 
     @property
     def owed(self) -> int:
-        """How many may be ordered now, proposed or not."""
+        """Number of transactions that can be ordered now, whether or not they have been
+        proposed.
+        """
         return len(self._all) - len(self._early) - len(self.apart)
 
     @property
     def raises(self) -> list[WaitingTransaction]:
-        """The waiting raises of the level, in order of arrival."""
+        """The pending protocol upgrades, in order of arrival."""
         return [each for each in self.apart.values() if type(each.body.transaction) is RaiseLevel]
 
     def get(self, body_id: BodyId) -> WaitingTransaction | None:
         return self._all.get(body_id)
 
     def checked(self, body_id: BodyId) -> CheckedBody | None:
-        """Return the transaction if it waits, or None."""
+        """Return the pending transaction with this body id, or None."""
         waiting = self._all.get(body_id)
         return waiting.body if waiting is not None else None
 
     def bodies(self, body_ids: Iterable[BodyId]) -> list[CheckedBody]:
-        """Return those that wait, in this order."""
+        """Return the pending transactions among `body_ids`, in the given order."""
         waiting = self._all
         return [waiting[body_id].body for body_id in body_ids if body_id in waiting]
 
     def room_of(self, entry: NodeId) -> int:
-        """How many more transactions this member may have waiting."""
+        """Return how many more pending transactions are allowed from the validator `entry`."""
         bound = OWN_WAITING_MAX if entry == self.own else PEER_WAITING_MAX
         return max(0, bound - self._by_entry.get(entry, 0))
 
     def room_of_bank(self, bank: int) -> int:
-        """How many more transactions this bank's clients may have waiting at this node."""
+        """Return how many more pending transactions this node accepts from the clients of
+        `bank`.
+        """
         return max(0, BANK_WAITING_MAX - self._own_by_bank.get(bank, 0))
 
     def add(self, *arrivals: WaitingTransaction, ripe_ms: int = TIME_MS_MAX) -> Collection[BodyId]:
-        """Add transactions that came in through one member. Returns the ids of those that did not wait yet.
+        """Add transactions that arrived through one validator, and return the ids of those that
+        were not already pending.
 
-        Transactions with later deadlines than `ripe_ms` are not ordered before `ripen` says so.
+        A transaction whose deadline is later than `ripe_ms` is not ordered until `ripen` releases
+        it.
         """
         fresh = {each.body.body_id: each for each in arrivals}
         for body_id in self.waiting(fresh):
@@ -185,7 +222,9 @@ class Mempool:
                 self._early.pop(body_id, None)
 
     def raised(self, kinds: AbstractSet[type]) -> None:
-        """The level was raised: what waited for that can be ordered, and counts as arrived now."""
+        """Release the transactions that a protocol upgrade has made orderable. They count as newly
+        arrived.
+        """
         self.kinds = kinds
         for body_id in [
             i for i, each in self.apart.items() if type(each.body.transaction) in kinds
@@ -194,24 +233,28 @@ class Mempool:
             self._arrive_again(body_id)
 
     def bank(self, waiting: WaitingTransaction) -> int:
-        """Return the bank among whose transactions it waits."""
+        """Return the bank under which a pending transaction is queued, looking it up if
+        necessary.
+        """
         if waiting.bank == UNFILED:
             waiting.bank = self.bank_of(waiting.body)
         return waiting.bank
 
     def of_accounts(self, accounts: Container[bytes]) -> list[WaitingTransaction]:
-        """Return the waiting transactions of these accounts."""
+        """Return the pending transactions of these accounts."""
         return [each for each in self._all.values() if each.body.transaction.account in accounts]
 
     def file(self, waiting: WaitingTransaction, bank: int) -> None:
-        """Count it among this bank's from now on; its position stays."""
+        """Reassign a pending transaction to `bank`, keeping its arrival number."""
         if waiting.entry == self.own:
             self._own_by_bank[waiting.bank] -= 1
             self._own_by_bank[bank] = self._own_by_bank.get(bank, 0) + 1
         waiting.bank = bank
 
     def assign(self, body_ids: Iterable[BodyId], batch: bytes) -> list[bytes]:
-        """Make these transactions part of a durable batch. Returns the batches that they were part of before, one entry for each."""
+        """Assign transactions to a stored batch. Return the previous batch digest of each
+        transaction that had one.
+        """
         moved = [self._all[body_id] for body_id in body_ids]
         before = [each.batch for each in moved if each.batch]
         for each in moved:
@@ -219,16 +262,18 @@ class Mempool:
         return before
 
     def take(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
-        """Return transactions for the next block: something of each bank, the bank with the oldest first, and of each its oldest first.
+        """Select transactions for the next block, round-robin across banks and oldest first.
 
-        Those of strangers come last, so that a copy of a payment under a stranger's keys cannot take its place. What is taken stays in
-        the pool until `remove`, and may be taken again after `put_back`.
+        The bank with the oldest transaction goes first. Transactions without a known bank go last,
+        so that a copy of a payment signed with the wrong keys cannot displace the original.
+        Selected transactions stay in the mempool until `remove`, and can be selected again after
+        `put_back`.
         """
         taken: list[CheckedBody] = []
         digests: set[bytes] = set()
         work = 0
         queues = {bank: iter(queue) for bank, queue in self._queues().items()}
-        share = 1  # first one of each: no bank's heavy ones take the room of another's only one
+        share = 1  # one per bank first, so that expensive transactions cannot crowd out a bank
         while queues and len(taken) < transactions_max:
             work_share = max(1, (work_max - work) // len(queues))
             for bank in list(queues):
@@ -243,7 +288,7 @@ class Mempool:
                         taken.append(body)
                         work += cost
                     if work - work_before >= work_share:
-                        break  # heavy transactions of one bank leave room for the others'
+                        break  # leave capacity for the other banks
                 else:
                     if served < share:
                         del queues[bank]
@@ -251,7 +296,9 @@ class Mempool:
         return self._claimed(taken)
 
     def _queues(self) -> dict[int, list[WaitingTransaction]]:
-        """Return each bank's transactions that no proposal contains, the oldest first; the bank with the oldest comes first, strangers last."""
+        """Return each bank's unproposed transactions, oldest first. Banks are ordered by their
+        oldest transaction, with `STRANGER` last.
+        """
         queues: dict[int, list[WaitingTransaction]] = {}
         for each in self._free.values():
             queues.setdefault(self.bank(each), []).append(each)
@@ -260,20 +307,24 @@ class Mempool:
         return queues
 
     def heads(self) -> dict[int, tuple[BodyId, int]]:
-        """Return for each bank its oldest transaction that no proposal contains, and its position in order of arrival."""
+        """Return the id and arrival number of each bank's oldest unproposed transaction."""
         oldest = {bank: queue[0] for bank, queue in self._queues().items()}
         return {bank: (each.body.body_id, each.number) for bank, each in oldest.items()}
 
     @property
     def oldest_number(self) -> int:
-        """Position of the oldest transaction; the next one to be given if none waits."""
+        """The arrival number of the oldest pending transaction, or the next number to be assigned
+        if the mempool is empty.
+        """
         first = next(iter(self._all.values()), None)
         return self.arrived + 1 if first is None else first.number
 
     def oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
-        """Return the raw transactions that have waited longest, at most `count`, among the first `arrived_before` that ever came in.
+        """Return up to `count` of the oldest raw transactions whose arrival number is at most
+        `arrived_before`.
 
-        Also returns the position up to which these are all that may be ordered. Those that may not be ordered yet come last.
+        Also return the arrival number up to which the result includes every orderable transaction.
+        Transactions that cannot be ordered yet come last.
         """
         early = self._early
         aside = self._aside
@@ -286,7 +337,7 @@ class Mempool:
         return [each.body.raw for each in oldest], up_to
 
     def claim(self, body_ids: Collection[BodyId]) -> None:
-        """Another leader's proposal contains these: do not propose them."""
+        """Mark transactions as included in a proposal, so that they are not proposed again."""
         for waiting in (self._free, self._early):
             for body_id in waiting.keys() & body_ids:
                 del waiting[body_id]
@@ -294,7 +345,9 @@ class Mempool:
             self.proposed |= self.apart.keys() & body_ids
 
     def ripen(self, until_ms: int) -> None:
-        """Allow transactions with deadlines up to `until_ms` to be ordered. They count as arrived now, since no leader could take them before."""
+        """Make transactions with deadlines up to `until_ms` orderable. They count as newly arrived,
+        because no leader could have included them earlier.
+        """
         for body_id in [each for each in self._early if self._deadline_ms(each) <= until_ms]:
             del self._early[body_id]
             self._arrive_again(body_id)
@@ -306,17 +359,22 @@ class Mempool:
 
     @property
     def _aside(self) -> Container[BodyId]:
-        """Transactions that no leader may take from the queues now."""
+        """Transactions that a leader may not select from the queues at present."""
         return self._early.keys() | self.apart.keys() if self.apart else self._early
 
     def put_back(self) -> None:
-        """Proposals were dropped: every transaction that may be ordered can be proposed again."""
+        """Make all orderable transactions available for proposal again, after proposals were
+        discarded.
+        """
         aside = self._aside
         self._free = {each: found for each, found in self._all.items() if each not in aside}
         self.proposed.clear()
 
     def rivals(self, taken: Mapping[bytes, bytes]) -> dict[bytes, list[BodyId]]:
-        """Return by digest the waiting bodies of transactions that are final already. `taken`: account ‖ id → the digest that took it."""
+        """Return the pending duplicates of transactions that are already final, by digest.
+
+        `taken` maps each account ‖ id to the digest that consumed it.
+        """
         found: dict[bytes, list[BodyId]] = {}
         if not self._keys.isdisjoint(taken):
             for body_id, waiting in self._all.items():
@@ -325,7 +383,9 @@ class Mempool:
         return found
 
     def remove(self, body_ids: Collection[BodyId]) -> list[WaitingTransaction]:
-        """Remove transactions that are final or can never be. Returns those of them that waited."""
+        """Remove transactions that are final or can never become final, and return those that were
+        pending.
+        """
         if len(self._gone) + len(body_ids) > GONE_REMEMBERED // 2:
             self._gone_before, self._gone = self._gone, set()
         self._gone.update(body_ids)
@@ -351,10 +411,11 @@ class Mempool:
         return removed
 
     def expired(self, time_ms: int) -> list[BodyId]:
-        """Return the transactions whose deadline lies before block time, which can never be ordered any more.
+        """Return the transactions whose deadline is before the block time `time_ms`, which can
+        never be ordered.
 
-        This is exact to the millisecond. Members leave a leader that does not propose what waits, so nothing may wait that no leader
-        can propose.
+        The result is exact to the millisecond. Validators replace a leader that does not propose
+        pending transactions, so the mempool must not contain any that no leader can propose.
         """
         if time_ms <= self._next_expiry_ms:
             return []

@@ -1,4 +1,6 @@
-"""Where the transactions came from whose signatures are being checked, and so who hears the result."""
+"""Tracks the source of transactions that are being verified, so that the results can be routed back
+to it.
+"""
 
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -8,30 +10,32 @@ from tallystick.network.wire.ids import BodyId, NodeId, ParticipantId
 
 @dataclass(frozen=True, slots=True)
 class FromClient:
-    """Part of one submission."""
+    """Transactions from one client submission."""
 
     token: int
     indexes: tuple[int, ...]
-    """Their places in the submission."""
+    """The transactions' positions in the submission."""
     participant: ParticipantId | None
 
 
 @dataclass(frozen=True, slots=True)
 class FromMember:
-    """Part of a batch that a member sent, or of its answer to our question."""
+    """Transactions from a batch that a validator forwarded, or from its response to our request."""
 
     sender: NodeId
     forwarded: tuple[BodyId, ...]
-    """The whole batch that the sender wants us to hold; empty: an answer to our own question."""
+    """The whole batch that the sender asked us to store. Empty for a response to our own
+    request.
+    """
     checked: tuple[BodyId, ...]
-    """Those of them that are being checked."""
+    """The transactions that are being verified."""
     sign: bool
-    """The sender wants our signature that we hold it."""
+    """True if the sender asked us to sign that we store the batch."""
 
 
 @dataclass(frozen=True, slots=True)
 class FromDisk:
-    """A batch that was read back after a restart."""
+    """A batch that was restored from disk after a restart."""
 
     batch: bytes
 
@@ -41,22 +45,22 @@ Origin: TypeAlias = FromClient | FromMember | FromDisk
 
 @dataclass(slots=True)
 class Checks:
-    """Checks of signatures that have begun, by the token under which their result comes back."""
+    """The signature verifications in progress, keyed by the token that their results will carry."""
 
     _origins: dict[int, Origin] = field(default_factory=dict)
     _last: int = 0
 
     def begin(self, origin: Origin) -> int:
-        """Return the token of a new check."""
+        """Register a new verification and return its token."""
         self._last += 1
         self._origins[self._last] = origin
         return self._last
 
     def begin_elsewhere(self) -> int:
-        """Return a token for a check whose result the caller keeps track of."""
+        """Return a token for a verification that the caller tracks itself."""
         self._last += 1
         return self._last
 
     def end(self, token: int) -> Origin:
-        """Return where the transactions of a finished check came from."""
+        """Unregister a completed verification and return the source of its transactions."""
         return self._origins.pop(token)

@@ -1,7 +1,10 @@
-"""Checks of a transaction against the certified state, before it is ordered: is it known, would it be rejected, whose is it?
+"""Checks a transaction against the certified state before it is ordered: whether it is a duplicate,
+whether it would be rejected, and which bank it belongs to.
 
-Leaders take from the banks in turn, and the others watch that they do (`fairness`), so all members must find the same bank for a payment.
-They do, except in the moment in which one has heard of a final block and another has not. The contracts decide again at execution.
+Leaders select transactions round-robin across banks, and the other validators check that they do
+(`node.core.proposals.fairness`), so all validators must attribute a payment to the same bank. They
+do, except briefly when one has seen a final block and another has not. The contracts check
+everything again at execution.
 """
 
 from functools import partial
@@ -22,17 +25,21 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.pool.mempool import STRANGER, Mempool
 
 _ALWAYS: Final = kinds_of(LEVELS[1])
-"""Kinds that no level refuses."""
+"""Transaction types that every protocol level supports."""
 
 
 def is_foreign(ledger: Ledger, account: bytes, participant: ParticipantId | None) -> bool:
-    """Return whether the account is another bank's than the client's. `participant` None: the client may act for any bank."""
+    """Return whether the account belongs to a bank other than the client's. If `participant` is
+    None, the client may act for any bank.
+    """
     found = None if participant is None else ledger.account(account)
     return found is not None and found.participant != participant
 
 
 def known_outcome(ledger: Ledger, body: CheckedBody) -> Answer | None:
-    """Return where the receipt of a transaction is that was ordered before, or None. It is never ordered again."""
+    """Return the location of the receipt if the transaction has already been ordered, or None. A
+    transaction is never ordered twice.
+    """
     if ledger.state.ids.taken_by(body.key) == body.digest:
         ended = ledger.state.place_ended(body.digest)
         if ended is not None:
@@ -50,11 +57,13 @@ def known_outcome(ledger: Ledger, body: CheckedBody) -> Answer | None:
 def refusal(
     ledger: Ledger, body: CheckedBody, clock: TimeOfDay, now_ms: int
 ) -> tuple[RejectReason | None, int]:
-    """Return why the transaction would be rejected now, or None, and the paying bank."""
+    """Return the reason why the transaction would be rejected now, or None, together with the
+    payer's bank.
+    """
     transaction = body.transaction
     late = _deadline_fault(ledger, transaction.valid_until_ms, clock, now_ms)
     if late is RejectReason.PAST_DEADLINE and ledger.may_have_forgotten(transaction.valid_until_ms):
-        late = RejectReason.BELOW_SNAPSHOT  # "past" would say that it was never ordered
+        late = RejectReason.BELOW_SNAPSHOT  # PAST_DEADLINE would imply it was never ordered
     if late is not None:
         return late, STRANGER
     account = ledger.account(transaction.account)
@@ -63,7 +72,8 @@ def refusal(
     if not meets(account, transaction.witnesses):
         return RejectReason.WRONG_KEYS, STRANGER
     if type(transaction) not in _ALWAYS:
-        # Block time lags behind the clock that the client went by: what the next block may not hold yet, a later one may.
+        # Block time lags behind the client's clock, so a transaction that is too early for the next
+        # block may be valid in a later one.
         validity_ms = ledger.genesis.parameters.max_validity_ms
         first_ms = orderable_from(transaction.valid_until_ms, validity_ms)
         time_ms = max(first_ms, clock.block_time_at(now_ms, ledger.time_ms))
@@ -74,18 +84,25 @@ def refusal(
 def _deadline_fault(
     ledger: Ledger, valid_until_ms: int, clock: TimeOfDay, now_ms: int
 ) -> RejectReason | None:
-    """PAST_DEADLINE by the time that a block would have now, TOO_FAR_DEADLINE by that or by our clock, or None."""
+    """Return the reason why a deadline is unacceptable, or None.
+
+    PAST_DEADLINE is decided by the estimated time of the next block, and TOO_FAR_DEADLINE by the
+    later of block time and our clock.
+    """
     time_ms, validity_ms = ledger.time_ms, ledger.genesis.parameters.max_validity_ms
     block_ms = clock.block_time_at(now_ms, time_ms)
     if ordering_fault(valid_until_ms, block_ms, validity_ms) is RejectReason.PAST_DEADLINE:
         return RejectReason.PAST_DEADLINE
-    # Right after a start the newest block may be old: what is too far for its time waits until it may be ordered.
+    # Just after startup, the latest block may be old. A transaction that is too far ahead of that
+    # block's time stays pending until it can be ordered.
     far = ordering_fault(valid_until_ms, max(time_ms, clock.at(now_ms)), validity_ms)
     return far if far is RejectReason.TOO_FAR_DEADLINE else None
 
 
 def about_clocks(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, now_ms: int) -> str:
-    """Return a sentence for the client if its deadline was refused while this node's clock and block time differ, or else nothing."""
+    """Return an explanation for the client if its deadline was refused while this node's clock
+    differs from block time, or an empty string.
+    """
     if reason not in (RejectReason.PAST_DEADLINE, RejectReason.TOO_FAR_DEADLINE):
         return ""
     clock.look(now_ms, ledger.time_ms)
@@ -93,19 +110,23 @@ def about_clocks(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, now_ms:
 
 
 def bank_of(ledger: Ledger, body: CheckedBody) -> int:
-    """Return the paying account's participant, or `STRANGER` if there is no such account or its keys did not sign."""
+    """Return the payer's bank, or `STRANGER` if the account does not exist or its keys did not sign
+    the transaction.
+    """
     account = ledger.account(body.transaction.account)
     mine = account is not None and meets(account, body.transaction.witnesses)
     return account.participant if account and mine else STRANGER
 
 
 def pool_of(ledger: Ledger, me: NodeId) -> Mempool:
-    """Return an empty pool of this node, which finds the banks of transactions by this ledger."""
+    """Create an empty mempool for this node that looks up each transaction's bank in `ledger`."""
     return Mempool(me, partial(bank_of, ledger), kinds_of(level_in(ledger.state.record(LEVEL_KEY))))
 
 
 def file_anew(pool: Mempool, ledger: Ledger, final: Layer) -> None:
-    """Find the banks of waiting payments anew whose accounts the final block opened or gave other keys."""
+    """Look up the bank again for pending payments whose accounts the final block opened or
+    rekeyed.
+    """
     if final.changes.rekeyed:
         for waiting in pool.of_accounts(set(final.changes.rekeyed)):
             pool.file(waiting, bank_of(ledger, waiting.body))

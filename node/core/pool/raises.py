@@ -1,10 +1,12 @@
-"""Raises of the level that wait to be ordered (`contracts.raising`).
+"""Handles pending protocol upgrades (`contracts.raising`) in the mempool.
 
-Members of an older release cannot read a raise, and would banish whoever sends them one. So its bytes go only to members that are named
-in it as ready. A leader puts a raise forward once, in a block of its own: if too few members can vote for it after all, trying again and
-again would cost one view after the other. Until then its leader owes it to the others like any payment, and a leader that does not bring
-it, or cannot, is left.
-Not here: whether a raise may stand in a block (the contracts).
+Validators on an older release cannot decode an upgrade transaction and would ban its sender, so it
+is sent only to the validators that it lists as ready. Each leader proposes an upgrade once, alone
+in a block. If too few validators can vote for it after all, repeated attempts would cause one view
+change after another. Until it has tried, the leader must order the upgrade like any payment, and a
+leader that does not or cannot is replaced.
+
+The contracts decide whether an upgrade is valid in a block.
 """
 
 from collections.abc import Collection
@@ -22,45 +24,60 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.pool.mempool import Mempool
 
 OVERDUE_TICKS: Final = 3
-"""A leader has been sent the raise so often, once a second, before it is left: an honest one puts it forward at once."""
+"""Number of times that an upgrade is resent to the leader, once per second, before the leader is
+replaced. An honest leader proposes it immediately.
+"""
 
 
 def readers_of(transaction: Transaction) -> AbstractSet[NodeId] | None:
-    """Return the members that may get the bytes of a transaction, or None if all may."""
+    """Return the validators that may receive this transaction, or None if all may."""
     if type(transaction) is not RaiseLevel:
         return None
     return {each.member for each in transaction.ready}
 
 
 def about_ready(ledger: Ledger, transaction: Transaction) -> str:
-    """Return a sentence for the client whose raise names too few members that are ready, or one whose word does not count."""
-    invariant(isinstance(transaction, RaiseLevel), "not a raise")
+    """Return an error message for a protocol upgrade that has too few readiness statements or an
+    invalid one.
+    """
+    invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
     members, said = ledger.members, readers_of(transaction) or ()
     missing = [str(each) for each in members.ids if each not in said]
     if len(members) - len(missing) < ready_wanted(members):
         return (
-            f"{ready_wanted(members)} of {len(members)} members must be ready for the level; the raise has no word of"
-            f" {', '.join(missing)}"
+            f"{ready_wanted(members)} of {len(members)} members must be ready for the level, "
+            f"but the upgrade has no readiness statement from {', '.join(missing)}"
         )
-    return "What one of the members signed does not count: it is for something else, too old, or good for more than an hour"
+    return (
+        "A member's readiness statement is invalid: it is for a different upgrade, is too old, or "
+        "is valid for more than an hour"
+    )
 
 
 @dataclass(slots=True)
 class Raises:
-    """What this node knows of the raises in its pool."""
+    """Tracks the protocol upgrades in this node's mempool, and which leaders have tried to order
+    them.
+    """
 
     ledger: Ledger
     pool: Mempool
     _tried: dict[BodyId, set[NodeId]] = field(default_factory=dict)
-    """Leaders that have put a raise forward without success."""
+    """For each upgrade, the leaders that proposed it without success."""
     _valid: dict[BodyId, tuple[Link, bool]] = field(default_factory=dict)
-    """Whether it could settle on the certified state with this link."""
+    """For each upgrade, the block hash at which it was last checked and whether it would succeed
+    there.
+    """
     _leader: NodeId | None = None
     _overdue: int = 0
-    """How often this view's leader was sent a raise that it owes."""
+    """Number of times that the current leader has been sent an upgrade that it has yet to
+    propose.
+    """
 
     def work(self, engine: Engine) -> tuple[int, int, int]:
-        """Return what the engine hears of waiting transactions (`WorkWaiting`): ready, outstanding, arrived."""
+        """Return the counts for the engine's `WorkWaiting` event: ready, outstanding and
+        arrived.
+        """
         pool = self.pool
         if not pool.apart:
             return pool.ready, pool.owed, pool.arrived
@@ -70,7 +87,9 @@ class Raises:
         return pool.ready + mine, pool.owed + (owed is not None), pool.arrived
 
     def put_forward(self, parent: Link, time_ms: int) -> CheckedBody | None:
-        """Return the raise for our next block as the leader, or None. Each is returned once."""
+        """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
+        is returned only once.
+        """
         owed = self._owed_by(self.pool.own) if self.pool.apart else None
         if owed is None or owed.body_id in self.pool.proposed:
             return None
@@ -81,7 +100,9 @@ class Raises:
         return owed
 
     def put_back(self) -> None:
-        """Proposals were dropped: what waits can be proposed again, but for raises by the leader that has put them forward."""
+        """Make pending transactions available again after proposals were discarded. A leader that
+        has already proposed an upgrade does not retry it.
+        """
         for body_id in self.pool.proposed:
             if self._leader is not None:
                 self._tried.setdefault(body_id, set()).add(self._leader)
@@ -89,9 +110,11 @@ class Raises:
         self.pool.put_back()
 
     def overdue(self, engine: Engine, up: Collection[NodeId]) -> Unfair | None:
-        """Return what the engine hears if its leader must be left. Called about once a second, when the leader has been sent what waits.
+        """Return an event that tells the engine to replace a leader who has not proposed a pending
+        upgrade, or None.
 
-        `up`: connected members.
+        Called about once per second, after pending transactions were resent to the leader. `up`
+        contains the connected validators.
         """
         if not self.pool.apart:
             self._tried.clear()
@@ -111,11 +134,11 @@ class Raises:
         if self.ledger.genesis.engine == "raft":
             able = [each for each in readers if each == self.pool.own or each in up]
             if not cannot or self.pool.own != min(able, default=None):
-                return None  # one of us takes its place, or the votes would be split
+                return None  # only one validator campaigns, to avoid a split vote
         return Unfair(now.view, self.pool.bank_of(owed), cannot)
 
     def _owed_by(self, leader: NodeId) -> CheckedBody | None:
-        """Return the raise that this leader still has to put forward, or None."""
+        """Return the protocol upgrade that `leader` has yet to propose, or None."""
         for waiting in self.pool.raises:
             body = waiting.body
             tried = self._tried.get(body.body_id, set())
@@ -125,7 +148,9 @@ class Raises:
         return None
 
     def _settles(self, body: CheckedBody) -> bool:
-        """Return whether it could settle on the certified state. Checking the members' signatures takes up to 8 ms: once for each block."""
+        """Return whether the upgrade would succeed on the certified state. The result is cached per
+        block, because verifying its signatures takes up to 8 ms.
+        """
         ledger, known = self.ledger, self._valid.get(body.body_id)
         if known is None or known[0] != ledger.link:
             fault = ledger.block_fault(ledger.link, ledger.time_ms, [body])

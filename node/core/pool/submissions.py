@@ -1,6 +1,7 @@
-"""Clients who wait for their transactions.
+"""Tracks client submissions that are waiting for a response.
 
-A submission is answered once: when each of its transactions has reached the state that the client waits for, or was refused.
+Each submission gets one response, when all of its transactions have reached the requested state or
+been refused.
 """
 
 from collections.abc import Collection, Iterable
@@ -15,32 +16,34 @@ _RANK = {"received": 1, "accepted": 2, "final": 3, "refused": 4}
 
 @dataclass(slots=True)
 class Submission:
-    """Transactions that a client handed in together."""
+    """Transactions that a client submitted together."""
 
     wait: Wait
     body_ids: tuple[BodyId, ...]
     answers: list[Answer | None]
     open: int
-    """How many have not reached the state that the client waits for."""
+    """Number of transactions that have not reached the requested state."""
 
 
 @dataclass(slots=True)
 class Submissions:
-    """Open submissions of this node's clients."""
+    """The open submissions of this node's clients."""
 
     accept_waiters: int = 0
-    """Open submissions that wait for `accepted`."""
+    """Number of open submissions that wait for `accepted`."""
     replies: list[Reply] = field(default_factory=list)
-    """Answers to complete submissions, to be sent when this step is durable."""
+    """Responses to completed submissions, to be sent once this step is durable."""
     _receive_waiters: int = 0
-    """Open submissions that wait for `received`."""
+    """Number of open submissions that wait for `received`."""
     _open: dict[int, Submission] = field(default_factory=dict)
     _waiters: dict[BodyId, list[tuple[int, int]]] = field(default_factory=dict)
     _received: set[BodyId] = field(default_factory=set)
-    """Transactions that are on our disk, since the last sweep or still waited for. Clients are told so if they stop waiting."""
+    """Durable transactions that arrived since the last sweep or are still awaited. A client that
+    stops waiting is told that they were received.
+    """
 
     def begin(self, token: int, wait: Wait, body_ids: tuple[BodyId, ...]) -> None:
-        """Open a submission. `token` names it until its answer leaves."""
+        """Open a submission. `token` identifies it until its response is sent."""
         count = len(body_ids)
         self._open[token] = Submission(wait, body_ids, [None] * count, count)
         self.accept_waiters += wait is Wait.ACCEPTED
@@ -50,16 +53,16 @@ class Submissions:
             self._close(token)
 
     def wait_for(self, body_id: BodyId, token: int, index: int) -> None:
-        """Tell this submission, too, how far the transaction comes."""
+        """Subscribe a submission to status updates for a transaction."""
         if token in self._open:
             self._waiters.setdefault(body_id, []).append((token, index))
 
     def awaited(self, body_id: BodyId) -> bool:
-        """Return whether a client waits for the transaction."""
+        """Return whether any client is waiting for the transaction."""
         return body_id in self._waiters
 
     def answer(self, token: int, index: int, answer: Answer) -> None:
-        """Tell one submission how far one of its transactions has come."""
+        """Update the status of one transaction in one submission."""
         submission = self._open.get(token)
         if submission is None:
             return
@@ -74,7 +77,7 @@ class Submissions:
                 self._complete(token, submission)
 
     def tell(self, answer: Answer) -> None:
-        """Tell every submission that waits for the transaction how far it has come."""
+        """Update a transaction's status in every submission that is waiting for it."""
         last = answer.state in ("final", "refused")
         body_id = answer.body_id
         waiters = self._waiters.pop(body_id, ()) if last else self._waiters.get(body_id, ())
@@ -82,34 +85,38 @@ class Submissions:
             self.answer(token, index, answer)
 
     def received(self, body_ids: Collection[BodyId]) -> None:
-        """These transactions are on our disk."""
+        """Record that these transactions are durable on this node."""
         self._received.update(body_ids)
         if self._receive_waiters:
             for body_id in body_ids:
                 self.tell(Answer("received", body_id))
 
     def final(self, height: int, places: Iterable[tuple[int, BodyId]]) -> None:
-        """These transactions are final. `places`: the index of each in this block, where its receipt is."""
+        """Record that transactions became final at `height`. `places` gives each transaction's
+        index in the block.
+        """
         waiters = self._waiters
         for index, body_id in places:
             if body_id in waiters:
-                # By position, which costs half as much as by name.
+                # Positional arguments cost half as much as keyword arguments.
                 answer = Answer("final", body_id, None, "", height, index)
                 for token, at in waiters.pop(body_id):
                     self.answer(token, at, answer)
 
     def body_ids_of(self, token: int) -> tuple[BodyId, ...]:
-        """Return the transactions of an open submission."""
+        """Return the body ids of an open submission's transactions."""
         submission = self._open.get(token)
         return submission.body_ids if submission is not None else ()
 
     def waits_for_acceptance(self, token: int) -> bool:
-        """Return whether the client waits for `accepted`."""
+        """Return whether the submission is waiting for `accepted`."""
         submission = self._open.get(token)
         return submission is not None and submission.wait is Wait.ACCEPTED
 
     def gone(self, token: int) -> None:
-        """The client stops waiting: answer with how far each transaction has come. The transactions themselves go on."""
+        """Respond with each transaction's current status, because the client has stopped waiting.
+        The transactions are still processed.
+        """
         submission = self._close(token)
         if submission is not None:
             places = enumerate(zip(submission.answers, submission.body_ids, strict=True))
@@ -120,17 +127,21 @@ class Submissions:
             self.replies.append(Reply(token, tuple(answers)))
 
     def _unanswered(self, body_id: BodyId, waiter: tuple[int, int]) -> Answer:
-        """Say `received` only to a client that may wait for the transaction: it must not learn that another bank's payment is here."""
+        """Return the status of a transaction that has no answer yet.
+
+        Only a client that is allowed to wait for it is told `received`, so that no client learns of
+        another bank's pending payment.
+        """
         here = body_id in self._received and waiter in self._waiters.get(body_id, ())
         return Answer("received" if here else "pending", body_id)
 
     def drain(self) -> list[Reply]:
-        """Return the complete answers, and forget them here."""
+        """Return the completed responses and clear the list."""
         replies, self.replies = self.replies, []
         return replies
 
     def sweep(self) -> None:
-        """Forget waiters of submissions that are closed."""
+        """Remove the subscriptions of closed submissions."""
         self._waiters = {
             body_id: kept
             for body_id, waiters in self._waiters.items()

@@ -1,1 +1,3 @@
-"""What stands in a block: making a proposal, judging another's, leaving a leader who passes over a bank."""
+"""Block proposals: building our own, validating other validators', and detecting a leader that
+censors a bank.
+"""

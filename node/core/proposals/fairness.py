@@ -1,10 +1,14 @@
-"""Leaves a leader that keeps one bank's transactions out of its blocks.
+"""Detects a leader that keeps one bank's transactions out of its blocks, so that it can be
+replaced.
 
-Decided here: when a final block was unfair to a bank, and how many such blocks end the leader's view. A bank's oldest transaction
-here is overdue once it has been sent to this view's leader twice. From then on a block without it is unfair to the bank if it holds
-nothing of the bank, or something that came here later. An honest leader makes no such block: it begins with the bank whose
-transaction is the oldest, takes something of every bank, and of each bank the oldest first.
-Not here: how a view is left (the engine). Under Raft leaders are trusted not to do this, and nothing is counted.
+A bank's oldest pending transaction is overdue once it has been sent to the current leader twice.
+After that, a final block that omits it is unfair to the bank if the block contains none of the
+bank's transactions, or contains one that arrived later. An honest leader never builds such a block:
+it starts with the bank that has the oldest transaction, includes something from every bank, and
+takes each bank's oldest transactions first.
+
+The engine performs the view change. Under Raft, leaders are trusted not to censor, and nothing is
+counted.
 """
 
 from collections.abc import Sequence
@@ -18,28 +22,42 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.pool.mempool import STRANGER, Mempool
 
 UNFAIR_BLOCKS_MAX = 16
-"""More than the proposals that a leader may have in flight when it first hears of a transaction, and few enough that a
-censored bank waits for milliseconds under load."""
+"""Number of unfair blocks after which the leader is replaced. It exceeds the number of proposals
+that a leader can have in flight when it first sees a transaction, yet a censored bank waits only
+milliseconds under load.
+"""
 
 
 @dataclass(slots=True)
 class _Tracked:
     oldest: BodyId
     since: int
-    """How many transactions had ever come in when it was found overdue: whatever is numbered above came much later."""
+    """The mempool's arrival count when the transaction became overdue. Transactions with higher
+    numbers arrived much later.
+    """
     unfair: int = 0
 
 
 @dataclass(slots=True)
 class Fairness:
+    """Counts, for each bank, the final blocks in which the current leader skipped an overdue
+    transaction.
+    """
+
     pool: Mempool
     transactions_max: int
-    """Of a block. With more banks than that waiting, an honest block cannot hold one of each: nothing is counted."""
+    """The block's transaction limit. If more banks than this are waiting, an honest block cannot
+    serve them all, and nothing is counted.
+    """
     work_max: int
-    """Of a block, and the same: one of each bank must fit into half of it, for the leader's oldest may be heavier than ours."""
+    """The block's execution cost limit. Nothing is counted unless one transaction per bank fits in
+    half of it, because the leader's oldest transactions may cost more than ours.
+    """
     _marks: tuple[int, ...] = ()
-    """Up to which arrival everything was sent on to this leader, the last two times. It may not hear of more: a member that
-    keeps a transaction from the leader alone must not cost it its view."""
+    """The arrival numbers up to which all transactions were sent to this leader, for the last two
+    resends. Later ones are not counted, so that a validator cannot unseat the leader by withholding
+    a transaction from it alone.
+    """
     _banks: dict[int, _Tracked] = field(default_factory=dict)
 
     @classmethod
@@ -47,17 +65,22 @@ class Fairness:
         return cls(pool, parameters.block_transactions_max, parameters.block_work_max)
 
     def view_entered(self) -> None:
-        """Another leader: it owes nothing yet."""
+        """Reset the counts for a new leader."""
         self._marks = ()
         self._banks.clear()
 
     def sent_on(self, up_to: int) -> None:
-        """All that may be ordered has been sent to the leader up to this number of arrival; called about every second."""
+        """Record that all orderable transactions up to arrival number `up_to` were sent to the
+        leader. Called about once per second.
+        """
         self._marks = (*self._marks, up_to)[-2:]
 
     def served_by(self, bodies: Sequence[CheckedBody]) -> dict[int, int] | None:
-        """Before a block leaves the pool: bank → the highest arrival number in it. None: nothing is overdue, so nothing
-        need be counted, and a block costs one comparison."""
+        """Return the highest arrival number per bank among a block's transactions. Call this before
+        they leave the mempool.
+
+        Return None if nothing is overdue, in which case a block costs only one comparison.
+        """
         if len(self._marks) < 2 or self.pool.oldest_number > min(self._marks):
             return None
         served: dict[int, int] = {}
@@ -69,17 +92,21 @@ class Fairness:
         return served
 
     def _work(self, heads: dict[int, tuple[BodyId, int]]) -> int:
-        """What one of each bank costs."""
+        """Return the total execution cost of each bank's oldest transaction."""
         waiting = [self.pool.get(body_id) for body_id, _ in heads.values()]
         return sum(work_of(each.body.transaction) for each in waiting if each is not None)
 
     def passed_over(self, served: dict[int, int], engine: Engine) -> Unfair | None:
-        """After it has left the pool: what the engine hears, if a bank was passed over too often."""
+        """Return a censorship event for the engine if a bank has been skipped too often, or None.
+        Call this after the block's transactions have left the mempool.
+        """
         bank = self.count(served)
         return None if bank is None else Unfair(engine.status().view, bank)
 
     def count(self, served: dict[int, int]) -> int | None:
-        """The bank that was passed over too often, or None."""
+        """Update the unfair-block counts, and return a bank that has been skipped too often, or
+        None.
+        """
         heads = self.pool.heads()
         if len(heads) > self.transactions_max or 2 * self._work(heads) > self.work_max:
             return None
@@ -94,7 +121,8 @@ class Fairness:
             if tracked is None or (tracked.oldest != body_id and bank in served):
                 self._banks[bank] = _Tracked(body_id, self.pool.arrived)
                 continue
-            # The one before may have passed its deadline: that is no service.
+            # The previous oldest transaction may have expired, which does not count as serving the
+            # bank.
             tracked.oldest = body_id
             if bank not in served or served[bank] > tracked.since:
                 tracked.unfair += 1

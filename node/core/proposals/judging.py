@@ -1,9 +1,12 @@
-"""Judges another member's proposal: may we vote for it?
+"""Validates another validator's proposal to decide whether this node may vote for it.
 
-Decided here: `AGREE`, `REFUSE` (the block is not valid) or `DISAGREE` (it is valid, and our execution gives another link), and what is
-still missing for a judgement: transactions, an ancestor, or a time that our clock has not reached. A block is valid whatever keys,
-accounts and balances are by now: its transactions are then rejected in it, and an honest leader is not refused for that.
-Not here: chain rules and votes (consensus), the contracts.
+The result is `AGREE`, `REFUSE` (the block is invalid) or `DISAGREE` (the block is valid, but our
+execution gives a different block hash). Validation is deferred while transactions or an ancestor
+are missing, or while the block's timestamp is ahead of our clock.
+
+A block is valid regardless of the current keys, accounts and balances. Transactions that fail on
+those are rejected within the block, so an honest leader is not refused for them. Chain rules and
+voting belong to the consensus engine.
 """
 
 from collections.abc import Callable
@@ -23,16 +26,18 @@ from tallystick.node.core.pool.mempool import Mempool
 from tallystick.node.core.step import Step
 
 ASK_AFTER_MS = 30
-"""Bodies are usually on their way already: ask for them only after this."""
+"""Delay before requesting missing transactions, which are usually already in transit."""
 
 ASK_AGAIN_MS = 150
-"""Without an answer, ask the next member."""
+"""How long to wait for a response before asking the next validator."""
 
 UNCOMMITTED_MAX = 256
-"""Blocks to keep above the last final height."""
+"""Maximum number of non-final blocks to keep."""
 
 HEARSAY_MAX = UNCOMMITTED_MAX // 2
-"""How many of them may be blocks that we neither voted nor asked for, so that a hostile member can fill only this part."""
+"""The part of `UNCOMMITTED_MAX` available to blocks that we neither voted for nor requested, so
+that a malicious validator cannot fill all of it.
+"""
 
 
 @dataclass(slots=True)
@@ -46,23 +51,31 @@ class _Parked:
 
 @dataclass(slots=True)
 class Judging:
+    """Validates proposed blocks, and tracks the transactions and ancestors that are missing for
+    validation.
+    """
+
     ledger: Ledger
     pool: Mempool
     clock: TimeOfDay = field(default_factory=TimeOfDay)
     uncommitted: dict[Link, BlockData] = field(default_factory=dict)
-    """Blocks above the last final one whose bytes we hold."""
+    """The non-final blocks that we have, by hash."""
     wanted_bodies: dict[BodyId, int] = field(default_factory=dict)
-    """When to ask (again) for each transaction."""
+    """The time at which to request each missing transaction next."""
     wanted_blocks: dict[Link, int] = field(default_factory=dict)
     _parked: dict[Link, _Parked] = field(default_factory=dict)
     _lacking: dict[Link, set[BodyId]] = field(default_factory=dict)
-    """Transactions that are missing of each block. A block is not looked at again before all of them have come."""
+    """The missing transactions of each block. A block is not examined again until all of them have
+    arrived.
+    """
     _ask_ms: int = 0
-    """The earliest moment at which a transaction is to be asked for."""
+    """The earliest time at which a transaction request is due."""
     _asked: int = 0
 
     def judge(self, request: Judge, now_ms: int, step: Step) -> Judged | None:
-        """Return the judgement, or None while something is missing; then `retry` returns it later."""
+        """Validate a proposed block and return the result. Return None if something is missing, in
+        which case `retry` returns the result later.
+        """
         link = request.block.link
         if link in self.ledger.layers:
             return Judged(request.view, link, Judgement.AGREE, link)
@@ -75,27 +88,29 @@ class Judging:
         return self._try(link, now_ms, step)
 
     def retry(self, now_ms: int, step: Step) -> list[Judged]:
-        """Return the judgements that are possible now, because transactions have come or time has passed."""
+        """Retry the deferred validations, and return the results of those that can now complete."""
         answers = [self._try(link, now_ms, step) for link in list(self._parked)]
         return [answer for answer in answers if answer is not None]
 
     @property
     def waits(self) -> bool:
-        """Whether a proposal waits for its judgement."""
+        """True if any proposal's validation is deferred."""
         return bool(self._parked)
 
     @property
     def lacks(self) -> bool:
-        """Whether transactions or blocks are to be asked for, now or later."""
+        """True if any transactions or blocks need to be requested, now or later."""
         return bool(self.wanted_bodies or self.wanted_blocks)
 
     def hold(self, link: Link, data: BlockData, *, needed: bool) -> None:
-        """Keep a block that is not final. `needed`: we vote for it, judge it, or asked for it; others may only fill a small part."""
+        """Cache a non-final block. `needed` is True if we vote for it, validate it or requested it;
+        other blocks may use only part of the cache.
+        """
         if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else HEARSAY_MAX):
             self.uncommitted[link] = data
 
     def given(self, encoded: bytes) -> bool:
-        """Keep a block that a peer sent. Returns False if we did not ask for it."""
+        """Cache a block that a peer sent. Return False if we did not request it."""
         block = describe(encoded)
         if block is None or self.wanted_blocks.pop(block.link, None) is None:
             return False
@@ -103,18 +118,24 @@ class Judging:
         return True
 
     def rests_on(self, body_id: BodyId) -> bool:
-        """Return whether a block that is not final consists of this transaction alone, as the block of a raise does."""
+        """Return whether a non-final block consists of only this transaction, as the block of a
+        protocol upgrade does.
+        """
         return any(data.ids == body_id for data in self.uncommitted.values())
 
     def view_entered(self) -> None:
-        """Forget what was to be judged: the engine asks again for what it still needs."""
+        """Discard the deferred validations on a view change. The engine requests again any that it
+        still needs.
+        """
         self._parked.clear()
         self._lacking.clear()
         self.wanted_bodies.clear()
         self.wanted_blocks.clear()
 
     def forget_below(self, keep_wants: bool) -> None:
-        """Forget blocks up to the last final height. `keep_wants`: catching up still needs what we asked for."""
+        """Discard blocks at or below the last final height. Set `keep_wants` if catch-up still
+        needs the outstanding requests.
+        """
         height = self.ledger.height
         self.uncommitted = {
             link: data for link, data in self.uncommitted.items() if data.header.height > height
@@ -128,7 +149,7 @@ class Judging:
             self.wanted_bodies.clear()
             self.wanted_blocks.clear()
 
-    # -- the verdict ---------------------------------------------------------------------------------------------------
+    # -- Validation --------------------------------------------------------------------------------
 
     def _try(self, link: Link, now_ms: int, step: Step) -> Judged | None:
         parked = self._parked[link]
@@ -156,7 +177,7 @@ class Judging:
             return None
         parent_height, parent_time_ms = ledger.parent_of(parent)
         if header.epoch != ledger.epoch_after(parent):
-            return Judgement.REFUSE, link  # on the last block of an epoch that is not final yet
+            return Judgement.REFUSE, link  # its parent closes an epoch and is not final yet
         if header.height != parent_height + 1 or header.time_ms < parent_time_ms:
             return Judgement.REFUSE, link
         if parked.request.fresh:
@@ -208,7 +229,9 @@ class Judging:
             return None
 
     def _bodies(self, link: Link, ids: list[BodyId], now_ms: int) -> list[CheckedBody] | None:
-        """Return the block's transactions from the pool, or None if some are missing; those are then asked for."""
+        """Return a block's transactions from the mempool. If any are missing, schedule requests for
+        them and return None.
+        """
         if self._lacking.get(link):
             return None
         bodies = self.pool.bodies(ids)
@@ -223,7 +246,9 @@ class Judging:
         return None
 
     def stand_on(self, link: Link, now_ms: int, step: Step) -> bool:
-        """Execute the block `link`, its ancestors first. Returns False while something is missing."""
+        """Execute the block `link`, after any unexecuted ancestors. Return False if something is
+        still missing.
+        """
         ledger = self.ledger
         if ledger.knows(link):
             return True
@@ -242,12 +267,14 @@ class Judging:
         layer = self._execute(parent, data, bodies, step)
         return layer is not None and layer.link == link
 
-    # -- what to ask for -----------------------------------------------------------------------------------------------
+    # -- Requests for missing data -----------------------------------------------------------------
 
     def wants(
         self, now_ms: int, peers: list[NodeId], is_on_its_way: Callable[[BodyId], bool]
     ) -> tuple[NodeId, tuple[BodyId, ...], tuple[Link, ...]] | None:
-        """Return whom to ask now for which transactions and blocks, or None. Each time it is the next member."""
+        """Return the next validator to ask and the transactions and blocks to request from it, or
+        None if no request is due.
+        """
         if not peers or not self.lacks:
             return None
         ids = self._bodies_to_ask_for(now_ms, is_on_its_way) if now_ms >= self._ask_ms else []
@@ -262,7 +289,9 @@ class Judging:
     def _bodies_to_ask_for(
         self, now_ms: int, is_on_its_way: Callable[[BodyId], bool]
     ) -> list[BodyId]:
-        """Return the transactions that are due, as many as one question may hold. Each is due again later."""
+        """Return the missing transactions that are due to be requested, as many as fit in one
+        request, and schedule their retries.
+        """
         ids: list[BodyId] = []
         for body_id, at_ms in self.wanted_bodies.items():
             if at_ms > now_ms:
@@ -276,17 +305,19 @@ class Judging:
         return ids
 
     def last_asked(self, peers: list[NodeId]) -> NodeId | None:
-        """Return the member that was asked last, or None."""
+        """Return the validator that received our last request, or None."""
         return peers[self._asked % len(peers)] if self._asked and peers else None
 
     @property
     def wake_ms(self) -> int | None:
-        """When the time of a proposed block becomes believable, if one waits for that."""
+        """The earliest time at which a deferred block's timestamp becomes acceptable, or None if no
+        block is waiting for that.
+        """
         moments = [parked.wake_ms for parked in self._parked.values() if parked.wake_ms is not None]
         return min(moments, default=None)
 
     def came(self, ids: list[BodyId]) -> None:
-        """These transactions have entered the pool."""
+        """Record that these transactions have entered the mempool."""
         if self.wanted_bodies:
             for body_id in ids:
                 self.wanted_bodies.pop(body_id, None)
@@ -296,7 +327,7 @@ class Judging:
     @property
     def deadline_ms(self) -> int | None:
         if not (self._parked or self.lacks):
-            return None  # almost always, and asked after every event
+            return None  # the common case, checked after every event
         moments = [parked.wake_ms for parked in self._parked.values() if parked.wake_ms is not None]
         if self.wanted_bodies:
             moments.append(self._ask_ms)

@@ -1,7 +1,8 @@
-"""Makes a leader's proposal: waiting transactions, taken from the banks in turn and executed on the parent's state.
+"""Builds the leader's proposal by selecting pending transactions round-robin across banks and
+executing them on the parent's state.
 
-Decided here: which waiting transactions may stand in this block. Not here: when a block is due (`consensus.batching`), whether
-it is voted for (`judging`).
+`consensus.batching` decides when a block is due, and `node.core.proposals.judging` validates it on
+the other validators.
 """
 
 from dataclasses import dataclass
@@ -29,7 +30,9 @@ class Proposing:
     raises: Raises
 
     def make(self, wish: api.MakeBlock, now_ms: int, step: Step) -> api.BlockMade | None:
-        """Return a block on the parent that the engine names. None: this node cannot make one, and another leader must."""
+        """Build and execute a block on the parent that the engine specifies. Return None if this
+        node cannot, in which case another leader must.
+        """
         ledger, parent, parameters = self.ledger, wish.parent_link, self.ledger.genesis.parameters
         if not ledger.knows(parent) or ledger.epoch_after(parent) != ledger.members.epoch:
             return None
@@ -51,7 +54,9 @@ class Proposing:
     def _orderable(
         self, bodies: list[CheckedBody], state: LayeredState, time_ms: int
     ) -> list[CheckedBody]:
-        """Return the transactions that may stand in a block of this time on this state."""
+        """Return the transactions that are allowed in a block with this timestamp on top of
+        `state`.
+        """
         parameters = self.ledger.genesis.parameters
         earliest_ms, latest_ms = orderable_until(time_ms, parameters.max_validity_ms)
         since_ms = reserved_since_ms(time_ms, parameters)

@@ -1,2 +1,3 @@
-"""Exchanges blocks, snapshots, checkpoints and evidence with other nodes, and answers readers from the certified
-ledger."""
+"""Exchanges blocks, snapshots, checkpoints and evidence with other nodes, and serves reads from the
+certified ledger.
+"""

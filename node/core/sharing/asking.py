@@ -1,6 +1,8 @@
-"""Asks members, one after the other, for what this node lacks: transactions and blocks of a proposal, and final blocks.
+"""Requests missing data from validators in turn: a proposal's transactions and ancestors, and final
+blocks.
 
-Not here: what is lacking (`judging`, `catch_up`), whether an answer is good.
+`node.core.proposals.judging` and `node.core.sharing.catch_up` decide what is missing and verify the
+responses.
 """
 
 from collections.abc import Callable
@@ -27,8 +29,11 @@ def ask_for_missing(
     peers: Peers,
     step: Step,
 ) -> None:
-    """Send the requests that are due. Final blocks are also requested from members of other epochs, since such
-    blocks come with their proof."""
+    """Send the requests for missing data that are due.
+
+    Final blocks carry their own proof, so they may also be requested from validators of other
+    epochs.
+    """
     wants = judging.wants(now_ms, peers.members, is_on_its_way)
     if wants is not None:
         peer, ids, links = wants

@@ -1,9 +1,8 @@
-"""Fetches final blocks from peers when this node lacks them.
+"""Fetches missing final blocks from peers.
 
-Decided here: which peer is asked for what, and what a run of blocks must show before it is executed: an unbroken
-chain of parent links up to a certificate over its last block. How far to catch up follows from certificates, never
-from a peer's claim, and every transaction is checked and executed again. If a peer's answer is of no use, the next
-peer is asked. Not here: the engine, the disk.
+A range of blocks is executed only if it forms an unbroken hash chain that ends in a certified
+block. The catch-up target always comes from a certificate and never from a peer's claim, and every
+transaction is verified and executed again. If a response is unusable, the next peer is asked.
 """
 
 from dataclasses import dataclass, field
@@ -26,19 +25,22 @@ from tallystick.node.core.pool.mempool import Mempool
 from tallystick.node.core.ports import VerifyVote
 
 PATIENCE_MS = 1_000
-"""If an answer takes longer than this, the next member is asked."""
+"""How long to wait for a response before asking the next validator."""
 
 RUN_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
-"""The longest run that is accepted or sent: blocks stored under one certificate must fit into one frame when they
-are served later."""
+"""Maximum size of a block range that is accepted or sent. Blocks stored under one certificate must
+fit in a single frame when they are served later.
+"""
 
 SETTLE_MS = 100
-"""A block that is certified but not yet executed here is usually on its way: wait this long before asking for it."""
+"""Delay before requesting a certified block that we have not executed, because it is usually
+already in transit.
+"""
 
 
 @dataclass(slots=True)
 class Run:
-    """Certified blocks whose transactions are being checked."""
+    """A range of certified blocks whose transactions are being verified."""
 
     first: int
     blocks: tuple[FinalBlock, ...]
@@ -47,46 +49,55 @@ class Run:
 
 @dataclass(slots=True)
 class CatchUp:
+    """Requests, verifies and applies the final blocks that this node is missing."""
+
     ledger: Ledger
     verify: VerifyVote = verify_vote
     target: Certificate | None = None
-    """The highest certificate that shows blocks we lack."""
+    """The highest known certificate for a block that we are missing."""
     checking: Run | None = None
     _asked_ms: int | None = None
     _ask_from_ms: int = 0
     _turn: int = field(default=0)
     _poll_ms: int | None = None
-    """From this moment on ask, although no certificate shows that something is lacking; None: do not."""
+    """When to poll for blocks even though no certificate shows that any are missing. None if no
+    poll is scheduled.
+    """
     _polled: bool = False
-    """True if the last request was made without a certificate that shows a lack."""
+    """True if the last request was a poll, with no certificate showing missing blocks."""
     _hinted_ms: int | None = None
     _hinted_by: NodeId | None = None
     too_late: int = 0
-    """Number of answers in a row that said: the next block is no longer in the ledger that was asked."""
+    """Number of consecutive responses saying that the peer has pruned the next block."""
     owing: set[NodeId] = field(default_factory=set)
-    """Members that were asked and have not answered. Blocks from anybody else are ignored."""
+    """Validators with an unanswered request. Blocks from any other peer are ignored."""
 
     @property
     def behind(self) -> bool:
         return self.target is not None and self.target.height > self.ledger.height
 
     def toward(self, certificate: Certificate, now_ms: int) -> None:
-        """Catch up to the block of this certificate, which has been checked."""
+        """Set a verified certificate as the catch-up target."""
         if not self.behind:
             self._ask_from_ms = now_ms + SETTLE_MS
             if self._polled:
-                # The member that gave the hint may be silent on purpose: now ask others.
+                # The validator that sent the hint may be withholding its response, so ask others
+                # now.
                 self._asked_ms = None
         if certificate.height > max(self.ledger.height, self.target.height if self.target else 0):
             self.target = certificate
 
     def poll(self, at_ms: int | None) -> None:
-        """Ask once from this moment on, even if nothing is known to be lacking; None cancels it."""
+        """Schedule one request for blocks at `at_ms`, even if none are known to be missing. None
+        cancels the poll.
+        """
         self._poll_ms = at_ms
 
     def hint(self, peer: NodeId, now_ms: int) -> None:
-        """Note that a member claims to be ahead, where none of our certificates can tell. That member is asked, at
-        most once per `PATIENCE_MS`, since a claim costs nothing."""
+        """Record an unverifiable hint that `peer` is ahead of us, and schedule a request to it.
+
+        Hints cost the sender nothing, so at most one is followed per `PATIENCE_MS`.
+        """
         if self._hinted_ms is None or now_ms >= self._hinted_ms + PATIENCE_MS:
             self._hinted_ms, self._hinted_by, self._poll_ms = now_ms, peer, now_ms + SETTLE_MS
 
@@ -94,16 +105,18 @@ class CatchUp:
     def wants(self) -> bool:
         return self.behind or self._poll_ms is not None
 
-    # -- asking --------------------------------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def ask(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, AskBlocks] | None:
-        """Return the peer to ask now and the request, or None."""
+        """Return the peer to ask and the block request to send now, or None if no request is
+        due.
+        """
         if self.checking is not None or not peers or now_ms < self._from_ms:
             return None
         if self._asked_ms is not None and now_ms < self._asked_ms + PATIENCE_MS:
             return None
         if self._asked_ms is not None:
-            self._turn += 1  # the last one did not answer
+            self._turn += 1  # the previous peer did not respond
         self._asked_ms, self._polled = now_ms, not self.behind
         hinted, self._hinted_by, self._poll_ms = self._hinted_by, None, None
         peer = hinted if hinted in peers and not self.behind else peers[self._turn % len(peers)]
@@ -111,11 +124,11 @@ class CatchUp:
         return peer, AskBlocks(self.ledger.height + 1)
 
     def owes(self, peer: NodeId) -> bool:
-        """Return whether this peer was asked for the blocks that it sends now, however late. True once for each
-        request.
+        """Return whether `peer` has an outstanding block request, however old, and mark it as
+        answered.
 
-        Blocks that nobody asked for would cost their sender nothing, but would cost us another request, or delay the
-        next one.
+        Unsolicited blocks must be ignored. They cost the sender nothing, but would cost us an extra
+        request or delay the next one.
         """
         if peer not in self.owing:
             return False
@@ -124,7 +137,9 @@ class CatchUp:
 
     @property
     def deadline_ms(self) -> int | None:
-        """The earliest moment at which `ask` may return a request; None while blocks are being checked."""
+        """The earliest time at which `ask` can return a request, or None while blocks are being
+        verified.
+        """
         if self.checking is not None:
             return None
         if self._asked_ms is None:
@@ -133,11 +148,13 @@ class CatchUp:
 
     @property
     def _from_ms(self) -> int:
-        """No request is made before this moment."""
+        """The earliest time at which a request may be sent."""
         return self._poll_ms if self._poll_ms is not None and not self.behind else self._ask_from_ms
 
     def on_blocks(self, answer: Blocks | BelowSnapshot) -> tuple[bytes, ...] | None:
-        """Return the transactions to check next, or None if the answer is of no use; then the next member is asked."""
+        """Check a block response and return the transactions to verify next. Return None if the
+        response is unusable, so that the next validator is asked.
+        """
         self._asked_ms = None
         if self.checking is not None:
             return None
@@ -150,7 +167,9 @@ class CatchUp:
         return tuple([raw for block in run.blocks for raw in block.bodies])
 
     def _run_of(self, answer: Blocks) -> Run | None:
-        """Return the part of the answer above our last final block, or None if it proves nothing."""
+        """Return the part of a response that is above our last final block, or None if it is not a
+        valid certified chain.
+        """
         ledger, certificate = self.ledger, answer.certificate
         skip = ledger.height + 1 - answer.height
         if certificate is None or not 0 <= skip < len(answer.blocks):
@@ -163,11 +182,11 @@ class CatchUp:
             return None
         for height, block in enumerate(blocks, ledger.height + 1):
             if block.header.epoch != epoch:
-                return None  # a run ends where its epoch does: other members certify what follows
+                return None  # a range must not cross into another validator set's epoch
             if block.header.height != height or block.header.parent_link != link:
                 return None
             if block.header.tx_root != root_of(body_ids(block.bodies)):
-                return None  # not the transactions of this header
+                return None  # the transactions do not match the header
             link = link_of(block.header, block.result)
         if certificate.link != link or not certificate.commits:
             return None
@@ -184,13 +203,13 @@ class CatchUp:
             return None
         return Run(ledger.height + 1, blocks, certificate)
 
-    # -- executing -----------------------------------------------------------------------------------------------------
+    # -- Execution ---------------------------------------------------------------------------------
 
     def on_checked(self, verdicts: tuple[BodyVerdict, ...]) -> list[Layer]:
-        """Execute the run, make it final, and return its layers.
+        """Execute and finalize the fetched blocks, and return their layers.
 
-        Raises `InvariantError` if the result is not the certified one: then this node, or more than f members,
-        computed something false, and the node must halt.
+        Raises `InvariantError` if the result differs from the certified one. Either this node or
+        more than f validators then computed a wrong result, and the node must halt.
         """
         run, self.checking = self.checking, None
         applied: list[Layer] = []
@@ -202,14 +221,15 @@ class CatchUp:
             for verdict in verdicts[at : at + len(block.bodies)]:
                 if not isinstance(verdict, CheckedBody):
                     raise InvariantError(
-                        "a certified block holds a transaction that is not valid. If other members run a newer release, install it",
+                        "a certified block contains a transaction that this node considers "
+                        "invalid. If other members run a newer release, install it",
                         height=block.header.height,
                         reason=verdict.reason.code,
                     )
                 bodies.append(verdict)
             at += len(block.bodies)
             if block.header.height <= self.ledger.height:
-                continue  # became final by votes meanwhile
+                continue  # finalized by votes in the meantime
             applied.append(self._apply(block, bodies, run.certificate))
         return applied
 
@@ -226,12 +246,14 @@ class CatchUp:
                 _check_known(bodies[0].transaction)
             if fault is not None:
                 raise InvariantError(
-                    "a certified block is not valid here", height=header.height, reason=fault.code
+                    "a certified block failed validation on this node",
+                    height=header.height,
+                    reason=fault.code,
                 )
             layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
         if layer.link != certified:
             raise InvariantError(
-                "our execution differs from what a quorum certified",
+                "this node's execution result differs from the one that a quorum certified",
                 height=header.height,
                 own_state=layer.result.state_root,
                 certified_state=block.result.state_root,
@@ -240,22 +262,27 @@ class CatchUp:
 
 
 def _check_known(raises: RaiseLevel) -> None:
-    """Raise `InvariantError` if a certified raise leads to a level that this release does not know, or means something else by."""
+    """Raise `InvariantError` if a certified protocol upgrade targets a level that this release does
+    not support or defines differently.
+    """
     level = LEVELS.get(raises.level)
     if level is None:
         raise InvariantError(too_new(raises.level))
     if raises.meaning != meaning_of(level):
         raise InvariantError(
-            f"this release means something else by level {raises.level} than the network: install the release that its members run."
-            f" Nothing is damaged"
+            f"this release defines protocol level {raises.level} differently from the network. "
+            "Install the release that the other members run. No data is damaged"
         )
 
 
 def looked_up(
     bodies: tuple[bytes, ...], pool: Mempool
 ) -> tuple[list[CheckedBody | None], tuple[bytes, ...], tuple[BodyId, ...]]:
-    """Return the transactions that the pool has already checked, in the run's order with None for the others; then
-    the others' bytes and their ids."""
+    """Look up raw transactions in the mempool to avoid verifying them twice.
+
+    Return the already verified transactions in order, with None for each unknown one, followed by
+    the bytes and the ids of the unknown ones.
+    """
     ids = body_ids(bodies)
     known = [pool.checked(body_id) for body_id in ids]
     unknown = [at for at, body in enumerate(known) if body is None]
@@ -263,5 +290,5 @@ def looked_up(
 
 
 def size_of(block: FinalBlock) -> int:
-    """Return the block's size in an answer, in bytes, or a little more."""
+    """Return an upper estimate of a block's size in a response, in bytes."""
     return 300 + sum(map(len, block.bodies)) + 3 * len(block.bodies)

@@ -1,11 +1,16 @@
-"""Makes checkpoints together with the other members: signs a share, collects the others' shares, and stores the result.
+"""Produces checkpoints jointly with the other validators by signing a share, collecting theirs and
+storing the aggregate.
 
-After a checkpoint's block is final, each member signs the statement and the log's text, and sends its share to the
-others; a node with a quorum's shares adds them up to one signature. Decided here: a statement is stored before its
-share is sent, and no second one at its height or below ever follows. Both follow from the certified ledger alone, so
-honest members sign the same. Of a run of blocks only the newest is signed, and never the last block of an epoch.
-Cost: 0.7 ms to sign and 3 ms to check one aggregate, per `checkpoint_blocks` blocks. Not here: the cryptography
-(`network.proofs.checkpoints`, `network.wire.bls`), the engines, which take no part in this.
+After a checkpoint's block is final, each validator signs the checkpoint statement and the
+signed-note text, and broadcasts its share. A node that has a quorum of shares aggregates them into
+one signature. A statement is persisted before its share is sent, and no other statement is ever
+signed at or below its height. Both signed texts derive only from the certified ledger, so honest
+validators sign the same content. Only the latest due block in a range is signed, and never the last
+block of an epoch.
+
+Signing takes 0.7 ms and verifying an aggregate takes 3 ms, once per `checkpoint_blocks` blocks. The
+cryptography is in `network.proofs.checkpoints` and `network.wire.bls`. The consensus engines are
+not involved.
 """
 
 from collections.abc import Sequence
@@ -37,18 +42,19 @@ from tallystick.node.core.ports import CheckpointSigner, VerifyVote, VoteSigner
 from tallystick.node.core.step import Step
 
 ROUNDS_MAX = 4
-"""Own statements for which shares are still collected. Older ones get no checkpoint here; the next checkpoint covers
-them."""
+"""Maximum number of checkpoints for which shares are collected at a time. Older ones are abandoned,
+and the next checkpoint covers their blocks.
+"""
 
 
 class Share(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One member's part of a checkpoint."""
+    """One validator's signature share for a checkpoint."""
 
     statement: Statement
     signature: BlsSignature
-    """Signs the statement with the checkpoint key."""
+    """The signature of the statement, made with the checkpoint key."""
     note_signature: SignatureBytes
-    """Signs the log's text with the vote key."""
+    """The signature of the signed-note text, made with the vote key."""
 
 
 SHARE = Codec(Share, bytes_max=bounds.CHECKPOINT_MESSAGE_BYTES_MAX)
@@ -56,44 +62,51 @@ SHARE = Codec(Share, bytes_max=bounds.CHECKPOINT_MESSAGE_BYTES_MAX)
 
 @dataclass(slots=True)
 class _Round:
-    """One statement of ours and the shares for it."""
+    """One checkpoint statement and the shares collected for it."""
 
     statement: Statement
     shares: dict[NodeId, Share] = field(default_factory=dict)
     heard: set[NodeId] = field(default_factory=set)
-    """Members whose share has arrived. Only the first one counts, so a member can make us check a false share only
-    once."""
+    """Validators whose share has arrived. Only the first share counts, so each validator can make
+    us verify at most one invalid share.
+    """
     done: bool = False
 
 
 class Checkpoints:
-    """The checkpoints of one replica. Does nothing if the genesis document has no checkpoint keys."""
+    """Signs and collects checkpoints for one replica. Inactive if the genesis document has no
+    checkpoint keys.
+    """
 
     def __init__(self, ledger: Ledger, voter: VoteSigner, verify: VerifyVote) -> None:
         self.signer: CheckpointSigner | None = None
-        """Set this before the first event. None: this node signs none, but collects the others' shares."""
+        """Must be set before the first event. If None, this node signs no shares but still collects
+        those of others.
+        """
         self._ledger = ledger
         self._voter = voter
         self._verify = verify
         self._time_ms = ledger.time_ms
         self._rounds: dict[int, _Round] = {}
-        """The rounds by height, ascending."""
+        """The open rounds by height, ascending."""
         self._early: dict[NodeId, Share] = {}
-        """Each member's newest share for a height that is not final here yet."""
+        """Each validator's latest share for a height that is not final on this node yet."""
         newest = ledger.store.get(schema.CHECKPOINT_NEWEST)
         self._newest = -1 if newest is None else int.from_bytes(newest, "big")
         said = ledger.store.get(schema.CHECKPOINT_SAID)
         own = self._own = None if said is None else SHARE.decode(said)
-        """Our newest share; it is on our disk, or in the batch of the present step."""
+        """Our latest share, which is either durable or in the current step's write batch."""
         if own is not None and self._is_of_our_ledger(own.statement):
             height = own.statement.height
             round_ = self._rounds[height] = _Round(own.statement, {voter.node: own}, {voter.node})
             round_.done = ledger.store.get(schema.at_height(schema.CHECKPOINT, height)) is not None
 
-    # -- what happens --------------------------------------------------------------------------------------------------
+    # -- Events ------------------------------------------------------------------------------------
 
     def became_final(self, layers: Sequence[Layer], step: Step) -> None:
-        """Begin a round if a checkpoint is due. Call this with the blocks that became final, in order."""
+        """Start a checkpoint round if one is due. Call this with the newly final blocks, in
+        order.
+        """
         if not self._ledger.genesis.checkpoint_keys:
             return
         parameters, epoch, due = self._ledger.genesis.parameters, self._ledger.members.epoch, None
@@ -106,8 +119,9 @@ class Checkpoints:
             self._begin(due, step)
 
     def heard(self, peer: NodeId, payload: bytes, step: Step) -> None:
-        """Take a member's share, which may be late, early, false or hostile. Raises `Refused` if the bytes are not a
-        share."""
+        """Process a validator's checkpoint share, which may be late, early or invalid. Raises
+        `Refused` if the payload cannot be decoded.
+        """
         share = SHARE.decode(payload)
         statement = share.statement
         members = self._ledger.members
@@ -121,15 +135,16 @@ class Checkpoints:
             self._take(round_, peer, share, step)
 
     def peer_up(self, peer: NodeId, step: Step) -> None:
-        """Send our newest share to a peer that has just connected, since it may have missed it. The share is stored
-        by now, or is stored with this step."""
+        """Send our latest share to a newly connected validator, which may have missed it. The share
+        is durable by the end of this step.
+        """
         if self._own is not None and peer in self._ledger.members:
             step.promise(Channel.CHECKPOINTS, SHARE.encode(self._own), peer)
 
-    # -- one round -----------------------------------------------------------------------------------------------------
+    # -- Rounds ------------------------------------------------------------------------------------
 
     def _begin(self, layer: Layer, step: Step) -> None:
-        """Begin a round with our own statement for a block that has just become final."""
+        """Start a checkpoint round for a block that has just become final."""
         ledger, height = self._ledger, layer.header.height
         root = ledger.blocks.history.root(height + 1)
         statement = Statement(layer.header.epoch, height, layer.link, root)
@@ -146,14 +161,15 @@ class Checkpoints:
                     self._take(round_, peer, share, step)
 
     def _sign(self, round_: _Round, signer: CheckpointSigner, step: Step) -> None:
-        """Sign our share once, store it, and only then send it: a share is a promise."""
+        """Sign our share for a checkpoint once, and send it only after it is durable."""
         statement, own, ledger = round_.statement, self._own, self._ledger
         if own is not None and statement.height <= own.statement.height:
-            # A ledger that is rebuilt from its peers' blocks passes heights for which we have signed before.
+            # A ledger that is being rebuilt from peers' blocks passes heights that we have already
+            # signed.
             if statement.height == own.statement.height:
                 invariant(
                     statement == own.statement,
-                    "two statements at one checkpoint's height",
+                    "attempted to sign two different checkpoint statements at one height",
                     height=statement.height,
                 )
                 round_.shares[self._voter.node] = own
@@ -166,7 +182,8 @@ class Checkpoints:
         self._own = share
         step.pairs[schema.CHECKPOINT_SAID] = encoded
         step.promise(Channel.CHECKPOINTS, encoded)
-        # What a quorum has certified is final even if our disk loses it, so our own share may count before it is durable.
+        # A certified block stays final even if our disk loses it, so our own share may count before
+        # it is durable.
         round_.shares[self._voter.node] = share
         round_.heard.add(self._voter.node)
         self._complete(round_, step)
@@ -187,8 +204,11 @@ class Checkpoints:
         self._complete(round_, step)
 
     def _complete(self, round_: _Round, step: Step) -> None:
-        """Add up a quorum's shares to one checkpoint and store it. Shares are not checked singly unless the sum is
-        false; then the senders of false ones are reported."""
+        """Aggregate a quorum of shares into a checkpoint and store it.
+
+        Shares are verified individually only if the aggregate is invalid, in which case the senders
+        of invalid shares are reported.
+        """
         ledger, members = self._ledger, self._ledger.members
         if round_.done or len(round_.shares) < members.quorum:
             return None
@@ -218,20 +238,24 @@ class Checkpoints:
         return None
 
     def _sort_out(self, round_: _Round, step: Step) -> None:
-        """Check each share singly, and drop the false ones."""
+        """Verify each share individually and discard the invalid ones."""
         message = round_.statement.message(self._ledger.chain, self._ledger.genesis.lane)
         keys = self._ledger.members.checkpoint_keys
         for member in sorted(round_.shares):
             if not bls.verify(keys[member], message, round_.shares[member].signature):
-                invariant(member != self._voter.node, "our own checkpoint share is not genuine")
+                invariant(
+                    member != self._voter.node,
+                    "this node's own checkpoint share has an invalid signature",
+                )
                 del round_.shares[member]
                 step.note("peer-garbage", peer=member, reason="BAD_SIGNATURE")
 
-    # -- questions -----------------------------------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------------
 
     def _is_of_our_ledger(self, said: Statement) -> bool:
-        """Return whether shares for an earlier statement of ours still count. If it differs from the ledger, an
-        invariant is broken."""
+        """Return whether shares for a statement that we signed earlier can still be used. Raises
+        `InvariantError` if the statement contradicts the ledger.
+        """
         ledger = self._ledger
         if not ledger.first <= said.height <= ledger.height or said.epoch != ledger.members.epoch:
             return False
@@ -239,7 +263,7 @@ class Checkpoints:
         root = ledger.blocks.history.root(said.height + 1)
         invariant(
             (link, root) == (said.link, said.history_root),
-            "we signed a checkpoint that our ledger does not say",
+            "this node signed a checkpoint that does not match its ledger",
             height=said.height,
         )
         return True

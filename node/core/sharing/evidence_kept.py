@@ -1,5 +1,6 @@
-"""Stores evidence of equivocation on this node's disk: a bounded number of records, one for each position, never
-removed by later ones."""
+"""Stores evidence of equivocation on disk, with one record per position and a limit on the total.
+New records never displace old ones.
+"""
 
 from dataclasses import dataclass, field
 
@@ -9,18 +10,21 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.step import Step
 
 PER_MEMBER_MAX = 16
-"""Records against one member in one epoch: one convicts, a few show that it was no accident, more would fill our
-disk."""
+"""Maximum number of records per validator and epoch. One is proof and a few show that it was no
+accident; more would only fill the disk.
+"""
 
 MEMBERS_MAX = 1_024
-"""(member, epoch) pairs with records: at 1 kB each, 16 MB in all."""
+"""Maximum number of (validator, epoch) pairs with records. At 1 kB per record, this totals 16
+MB.
+"""
 
 
 @dataclass(slots=True)
 class EvidenceKept:
     store: Store
     _counts: dict[tuple[int, int], int] = field(init=False)
-    """Number of records by (signer, epoch)."""
+    """Number of records per (signer, epoch)."""
 
     def __post_init__(self) -> None:
         self._counts = {}
@@ -28,8 +32,9 @@ class EvidenceKept:
             self._count(evidence)
 
     def keep(self, encoded: bytes, step: Step) -> None:
-        """Store evidence with this step's batch, unless there is enough already. The engine that found it has
-        checked `encoded`."""
+        """Store evidence with this step's write batch, unless it is a duplicate or a limit has been
+        reached. The engine has already verified `encoded`.
+        """
         evidence = EVIDENCE.decode(encoded)
         key, who = _key(evidence), (evidence.signer, evidence.epoch)
         full = self._counts.get(who, 0) >= PER_MEMBER_MAX
@@ -46,12 +51,14 @@ class EvidenceKept:
 
 
 def kept_in(store: Store) -> list[Evidence]:
-    """Return all stored evidence, by epoch, signer and position."""
+    """Return all stored evidence, sorted by epoch, signer and position."""
     return [EVIDENCE.decode(value) for _, value in store.scan(schema.EVIDENCE)]
 
 
 def _key(evidence: Evidence) -> bytes:
-    """Return the key of a record: table, epoch, signer, kind, view, height."""
+    """Return the database key of an evidence record: table, epoch, signer, kind, view and
+    height.
+    """
     place = evidence.view.to_bytes(8, "big") + evidence.height.to_bytes(8, "big")
     signer = evidence.signer.to_bytes(2, "big") + bytes([evidence.kind])
     return schema.EVIDENCE + evidence.epoch.to_bytes(8, "big") + signer + place

@@ -1,7 +1,8 @@
-"""Answers clients' reads: the certified ledger with its proofs, and nothing of blocks that are not final.
+"""Serves client reads, with proofs, from the certified ledger. Non-final blocks are never visible.
 
-The trees of the last few blocks stay in memory; older ones are rebuilt from the stored block when somebody asks. A
-block that was certified through a later block is proven by that block's history root.
+The Merkle trees of the most recent blocks are cached, and older ones are rebuilt from the stored
+block on demand. A block that was certified through a descendant is proven against that descendant's
+history root.
 """
 
 from collections.abc import Sequence
@@ -51,7 +52,9 @@ from tallystick.node.core.sharing.outlines import body_ids_of
 from tallystick.node.core.sharing.runs import run_from
 
 BLOCKS_REMEMBERED = 16
-"""Blocks whose trees stay in memory: clients mostly ask for receipts of the newest."""
+"""Number of recent blocks whose Merkle trees are cached. Most receipt requests are for recent
+blocks.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +75,7 @@ class BlockView:
 
 @dataclass(frozen=True, slots=True)
 class _Proven:
-    """A block with its trees."""
+    """A block with its Merkle trees and its proof."""
 
     record: BlockRecord
     transactions: Tree
@@ -81,21 +84,24 @@ class _Proven:
 
 
 class LedgerReader:
-    """Reads one node's certified ledger. Every method may raise `Refused(NOT_FOUND)`."""
+    """Read access to one node's certified ledger. Any method may raise `Refused(NOT_FOUND)`."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._newest: dict[int, tuple[BlockRecord, Tree, Tree]] = {}
-        """The newest blocks by height, each with the trees over its transactions and its outcomes."""
+        """The most recent blocks by height, each with the Merkle trees of its transactions and
+        outcomes.
+        """
         self._proven: dict[int, _Proven] = {}
         self._absences = Absences(ledger)
         self._steps: list[EpochStep] = []
-        """The changes of members from genesis on, as far as they were needed so far."""
+        """The epoch transitions since genesis, loaded on demand."""
 
     def remember(self, layer: Layer) -> None:
-        """Keep what is needed for the receipts of a block that became final, since they are asked for next; the
-        rest, 4 kB a payment, is dropped."""
-        record = present(layer.record, "a block is remembered before it is final")
+        """Cache what is needed for the receipts of a newly final block, which clients are about to
+        request. The rest, 4 kB per payment, is discarded.
+        """
+        record = present(layer.record, "attempted to cache a block that is not final")
         self._newest[layer.header.height] = record, layer.transactions, layer.outcomes
         for table in (self._newest, self._proven):
             while len(table) > BLOCKS_REMEMBERED:
@@ -115,7 +121,7 @@ class LedgerReader:
 
     @property
     def level(self) -> int:
-        """The level that the next block is executed by."""
+        """The protocol level under which the next block is executed."""
         return level_in(self._ledger.state.record(LEVEL_KEY)).number
 
     @property
@@ -130,7 +136,9 @@ class LedgerReader:
         return self._ledger.account(account)
 
     def proven(self, key: bytes, /) -> ProvenRecord:
-        """Return the record at this key of the state, or its absence, with a proof for the last final height."""
+        """Return the state record at `key`, or its absence, with a proof as of the last final
+        block.
+        """
         ledger, value, blind = self._ledger, None, ZERO
         if not key.startswith(ACCOUNT_KEY):
             value = ledger.state.record(key)
@@ -145,13 +153,16 @@ class LedgerReader:
     def absence(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Finish:
-        """Return a function that gives the proof that this digest was never ordered. The function does the slow
-        part, so call it on another thread."""
+        """Return a function that builds the proof that `digest` was never ordered. The function is
+        slow, so call it on another thread.
+        """
         block = self._proof_of(self._ledger.height).proof
         return self._absences.prove(account, payment_id, digest, valid_until_ms, block)
 
     def locate(self, account: bytes, payment_id: bytes, /) -> Location | None:
-        """Return the place of the newest outcome of the transaction that took this id, or None."""
+        """Return the position of the latest outcome of the transaction that consumed this payment
+        id, or None.
+        """
         state = self._ledger.state
         place = state.place_of(account + payment_id)
         if place is None:
@@ -161,13 +172,21 @@ class LedgerReader:
         return Location(Height(height), index, digest)
 
     def check_known(self, valid_until_ms: int | None, /) -> None:
-        """Call this for a transaction that was not found. Raises `Refused(BELOW_SNAPSHOT)` if it may have been
-        ordered in a block that this node no longer has; without its deadline nobody can tell."""
+        """Raise `Refused(BELOW_SNAPSHOT)` if a transaction that was not found may be in a block
+        that this node has pruned.
+
+        Without the transaction's deadline, that cannot be ruled out on a pruned node.
+        """
         if self._ledger.may_have_forgotten(valid_until_ms or 0):
-            raise self._gone(f"It is in no block from height {self._ledger.first} on.")
+            raise self._gone(
+                f"The transaction is not in any block from height {self._ledger.first} onward, and "
+                "this node does not have earlier blocks."
+            )
 
     def locate_body(self, body: bytes, /) -> Location | None:
-        """Return the place of a transaction that was ordered without taking its (account, id), or None."""
+        """Return the position of a transaction that was ordered without consuming its (account,
+        id), or None.
+        """
         place = self._ledger.state.place_rejected_without_id(body)
         if place is None:
             return None
@@ -175,7 +194,9 @@ class LedgerReader:
         return Location(Height(place[0]), place[1], outcome.digest)
 
     def at_hand(self, height: int, /) -> bool:
-        """Return whether the block's trees are in memory, so that its receipts are cheap."""
+        """Return whether the block's Merkle trees are cached, which makes its receipts cheap to
+        build.
+        """
         return height in self._proven or height in self._newest
 
     def receipt(self, height: int, index: int, /) -> Receipt:
@@ -195,7 +216,9 @@ class LedgerReader:
         return receipt_of(raw, proven.proof, _item(proven, index))
 
     def _ended(self, outcome: Outcome) -> bytes:
-        """Return the bytes of a payment that ended after the block that ordered it; nothing if that block is not here any more."""
+        """Return the raw transaction of a held payment that was resolved in a later block, or empty
+        bytes if its original block has been pruned.
+        """
         place = self._ledger.state.place_of(outcome.account + outcome.id)
         if place is None or place[0] != outcome.digest:
             return b""
@@ -203,7 +226,9 @@ class LedgerReader:
         return b"" if ordered is None else ordered.bodies[place[2]]
 
     def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
-        """Return the encoded `Bundle` of receipts. Outcomes are copied from the stored block without being decoded."""
+        """Return the encoded `Bundle` of receipts for these transactions of one block. Outcomes are
+        copied from storage without being decoded.
+        """
         proven = self._proof_of(height)
         outcomes = proven.record.outcomes
         ordered = len(proven.record.bodies)
@@ -220,8 +245,10 @@ class LedgerReader:
         return BUNDLE.encode((proven.proof, list(zip(*parts, strict=True)), 2))
 
     def evidence(self) -> list[EvidenceFile]:
-        """Return all evidence that this node has against members that signed two contradictory statements, by epoch,
-        signer and position. Each comes with the member sets that lead to its epoch."""
+        """Return all of this node's evidence of equivocation, sorted by epoch, signer and position.
+
+        Each item includes the validator sets that lead to its epoch.
+        """
         found = kept_in(self._ledger.store)
         return [EvidenceFile(each, self._epochs_to(each.epoch)) for each in found]
 
@@ -229,18 +256,19 @@ class LedgerReader:
         record = self._ledger.block(height)
         if record is None:
             if 0 < height < self._ledger.first:
-                raise self._gone(f"Block {height} is not here any more.")
+                raise self._gone(f"Block {height} is no longer stored on this node.")
             return None
         ids = tuple([BodyId(each) for each in body_ids_of(record)])
         return BlockView(record.header, record.result, record.certificate, ids, record.bodies)
 
     def run(self, first: int, /) -> bytes:
-        """Return the encoded `runs.GivenRun` of the blocks from `first` on."""
+        """Return the encoded `GivenRun` of the final blocks starting at height `first`."""
         return run_from(self._ledger, first)
 
     def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
-        """Return the checkpoint at this height (None: the newest), as a document and as a note signed by its
-        members."""
+        """Return the checkpoint at `height`, or the latest if it is None, both as a document and as
+        a signed note.
+        """
         ledger = self._ledger
         if height is None:
             newest = ledger.store.get(schema.CHECKPOINT_NEWEST)
@@ -250,7 +278,7 @@ class LedgerReader:
         stored = ledger.store.get(schema.at_height(schema.CHECKPOINT, height))
         if stored is None:
             raise Refused(
-                RejectReason.NOT_FOUND, f"There is no checkpoint at height {height} here."
+                RejectReason.NOT_FOUND, f"This node has no checkpoint at height {height}."
             )
         kept = KEPT.decode(stored)
         epoch = kept.checkpoint.statement.epoch
@@ -262,30 +290,40 @@ class LedgerReader:
         return document, note_of(kept, ledger.genesis, members)
 
     def consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, tuple[bytes, ...]]:
-        """Return the root over the links 0 … first, the root over 0 … second, and the proof that the first log is
-        the beginning of the second."""
+        """Return the history roots at heights `first` and `second`, and a consistency proof that
+        the first history is a prefix of the second.
+        """
         history, final = self._ledger.blocks.history, self._ledger.height
         if not 0 <= first <= second <= final:
-            raise Refused(RejectReason.NOT_FOUND, f"Heights are from 0 to {final} here, ascending.")
+            raise Refused(
+                RejectReason.NOT_FOUND,
+                f"Heights must be in ascending order and between 0 and {final}.",
+            )
         if first + 1 < history.begin:
-            raise self._gone(f"Proofs begin at height {history.begin - 1} here.")
+            raise self._gone(
+                f"This node has consistency proofs only from height {history.begin - 1} onward."
+            )
         sizes = first + 1, second + 1
         return history.root(sizes[0]), history.root(sizes[1]), history.consistency(*sizes)
 
     def links(self, first: int, count: int, /) -> bytes:
-        """Return at most `count` links from height `first` on, joined, 32 bytes each."""
+        """Return up to `count` concatenated 32-byte block hashes, starting at height `first`."""
         ledger = self._ledger
         if not 0 <= first <= ledger.height:
-            raise Refused(RejectReason.NOT_FOUND, f"Heights are from 0 to {ledger.height} here.")
+            raise Refused(
+                RejectReason.NOT_FOUND, f"The height must be between 0 and {ledger.height}."
+            )
         if first < ledger.blocks.history.begin:
-            raise self._gone(f"Links begin at height {ledger.first} here.")
+            raise self._gone(f"This node has block hashes only from height {ledger.first} onward.")
         heights = range(first, min(first + count, ledger.height + 1))
         rows = [ledger.store.get(schema.at_height(schema.LINK, height)) for height in heights]
-        return b"".join([present(row, "a final block without a link") for row in rows])
+        return b"".join(
+            [present(row, "the hash of a final block is missing from the database") for row in rows]
+        )
 
     def _proof_of(self, height: int) -> _Proven:
-        if 0 < height < self._ledger.first:  # even if it is still in memory
-            raise self._gone(f"Block {height} is not here any more.")
+        if 0 < height < self._ledger.first:  # even if it is still cached
+            raise self._gone(f"Block {height} is no longer stored on this node.")
         known = self._proven.get(height)
         if known is not None:
             return known
@@ -309,7 +347,7 @@ class LedgerReader:
             return BlockProof(record.header, record.result, certificate, None, epochs)
         above = present(
             self._ledger.block(certificate.height),
-            "a block is certified by one that is not there",
+            "the descendant that certifies this block is missing from the database",
             height=height,
         )
         path = self._ledger.blocks.history.path(height, certificate.height)
@@ -317,14 +355,14 @@ class LedgerReader:
         return BlockProof(record.header, record.result, certificate, anchor, epochs)
 
     def _epochs_to(self, epoch: int) -> tuple[EpochStep, ...]:
-        """Return the changes of members from genesis up to this epoch."""
+        """Return the validator set changes from genesis up to `epoch`."""
         while len(self._steps) < epoch:
             self._steps.append(self._ledger.step_to(len(self._steps) + 1))
         return tuple(self._steps[:epoch])
 
     def _gone(self, what: str) -> Refused:
         return Refused(
-            RejectReason.BELOW_SNAPSHOT, f"{what} Ask another node.", first=self._ledger.first
+            RejectReason.BELOW_SNAPSHOT, f"{what} Try another node.", first=self._ledger.first
         )
 
 

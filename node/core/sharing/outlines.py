@@ -1,11 +1,15 @@
-"""Makes and checks outlines: a block's header, result and outcomes, with only those transactions that took no id.
+"""Builds and verifies block outlines: a block's header, result and outcomes, plus only the
+transactions that consumed no id.
 
-A node that joins from a snapshot stores the blocks below it in this form. Decided here: what an outline must show to
-be believed once its link is, and which rows follow from it. Outcomes are leaves of `receipts_root`, and they name
-the leaves of `tx_root` and the ids that were taken. A transaction that took no id stays consumed until its deadline,
-which only its own bytes tell, so these transactions are included. `BlockRecord.bodies` has an empty entry for each
-transaction that is not here. Outcomes with a cause of their own end payments of earlier blocks, and come last.
-Not here: whether the link is certified (`node.upkeep.join.snapshots`).
+A node that joins from a snapshot stores earlier blocks in this form. Given a trusted block hash, an
+outline can be fully verified: the outcomes are the leaves of `receipts_root`, and they identify the
+leaves of `tx_root` and the consumed ids. A transaction that consumed no id cannot be ordered again
+until its deadline, which appears only in the transaction itself, so those transactions are
+included.
+
+`BlockRecord.bodies` has an empty entry for each omitted transaction. Outcomes with their own cause
+resolve payments from earlier blocks and come last. `node.upkeep.join.snapshots` checks that the
+block hash is certified.
 """
 
 from collections.abc import Sequence
@@ -27,35 +31,39 @@ from tallystick.node.core.messages import AskOutlines, BelowSnapshot, BlockOutli
 from tallystick.node.core.ports import Pairs
 
 RUN_READ_BYTES = 256 * 1024
-"""A run ends with the block that brings the bytes read for it to this: 2 to 4 ms of the serving node."""
+"""A range of outlines ends once this many bytes have been read for it, which takes the serving node
+2 to 4 ms.
+"""
 
 BLOCK_BYTES = 700
-"""About the size of a block without its transactions and outcomes: header, result, certificate."""
+"""Approximate size of a block's header, result and certificate."""
 
 RUN_BLOCKS_MAX = 64
-"""A run also ends at this many blocks, once the last one has a certificate of its own."""
+"""A range also ends after this many blocks, as soon as the last one has its own certificate."""
 
 PART_BYTES = 3
-"""Size of the length field before each transaction and outcome in an answer."""
+"""Size of the length prefix of each transaction and outcome in a response."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _BLANK = b""
 
 
 def is_whole(record: BlockRecord) -> bool:
-    """Return whether all of the block's transactions are here."""
+    """Return whether the stored block includes all of its transactions."""
     return all(record.bodies)
 
 
 def body_ids_of(record: BlockRecord) -> list[bytes]:
-    """Return the body ids of all the block's transactions, also of those that are not here."""
+    """Return the body ids of all of a block's transactions, including those that are not stored."""
     if is_whole(record):
         return [body_id(raw) for raw in record.bodies]
     return [OUTCOME.decode(encoded).body_id for encoded in own_outcomes(record)]
 
 
 def blanked(record: BlockRecord) -> BlockRecord:
-    """Return the record with only those transactions that took no id, and without findings; the others become empty entries."""
+    """Return a copy of a stored block without findings, keeping only the transactions that consumed
+    no id. The others become empty entries.
+    """
     kept = [
         raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _BLANK
         for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
@@ -64,11 +72,11 @@ def blanked(record: BlockRecord) -> BlockRecord:
     return BlockRecord(*parts, tuple(kept), record.outcomes)
 
 
-# -- giving ------------------------------------------------------------------------------------------------------------
+# -- Serving ---------------------------------------------------------------------------------------
 
 
 def outline_of(record: BlockRecord) -> BlockOutline:
-    """Return the outline of a stored block, whether or not its transactions are here."""
+    """Return the outline of a stored block, whether or not all of its transactions are stored."""
     alone = [
         raw
         for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
@@ -78,7 +86,7 @@ def outline_of(record: BlockRecord) -> BlockOutline:
 
 
 def size_of(outline: BlockOutline) -> int:
-    """Return the outline's size in an answer, in bytes, or a little more."""
+    """Return an upper estimate of an outline's size in a response, in bytes."""
     outcomes, alone = outline.outcomes, outline.alone
     parts = PART_BYTES * (len(outcomes) + len(alone))
     return BLOCK_BYTES + parts + sum(map(len, alone)) + sum(map(len, outcomes))
@@ -87,8 +95,11 @@ def size_of(outline: BlockOutline) -> int:
 def outlines_from(
     ledger: Ledger, asked: AskOutlines, run_bytes_max: int
 ) -> tuple[Outlines | BelowSnapshot, int]:
-    """Return a run of outlines, and how many bytes were read for it. The run ends with a block that has its own
-    certificate, at `asked.last`, or at the end of an epoch."""
+    """Return a range of block outlines and the number of bytes read to build it.
+
+    The range ends at a block that has its own certificate, at `asked.last`, or at the end of an
+    epoch.
+    """
     if asked.height < ledger.first:
         return BelowSnapshot(asked.height, ledger.first), 0
     blocks: list[BlockOutline] = []
@@ -119,34 +130,41 @@ def outlines_from(
     return Outlines(asked.height, ledger.height, run, certificate, opens), read
 
 
-# -- taking ------------------------------------------------------------------------------------------------------------
+# -- Receiving -------------------------------------------------------------------------------------
 
 
 def check_outline(outline: BlockOutline) -> list[Outcome]:
-    """Return the outline's outcomes after checking that everything in it matches its header and result. Raises
-    `Refused`, which says what does not."""
+    """Verify an outline against its header and result, and return its decoded outcomes. Raises
+    `Refused` with a description of any mismatch.
+    """
     header, result, height = outline.header, outline.result, outline.header.height
     outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
     if root_of([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
-        raise _false(f"the outcomes of block {height} do not give its root")
+        raise _false(f"the outcomes of block {height} do not match its receipts root")
     ordered = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
     if root_of([outcome.body_id for outcome in ordered]) != header.tx_root:
-        raise _false(f"the outcomes of block {height} are not those of its transactions")
+        raise _false(f"the outcomes of block {height} do not match its transactions")
     if [(each.height, each.index) for each in outcomes] != [
         (height, index) for index in range(len(outcomes))
     ]:
-        raise _false(f"the outcomes of block {height} name other places")
+        raise _false(f"the outcomes of block {height} have the wrong heights or indexes")
     if ordered != outcomes[: len(ordered)]:
-        raise _false(f"the outcomes of block {height} do not begin with those of its transactions")
+        raise _false(
+            f"the outcomes of block {height} are out of order: those of its own transactions must "
+            "come first"
+        )
     wanted = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
     if [body_id(raw) for raw in outline.alone] != wanted:
-        raise _false(f"the transactions of block {height} that took no id are others")
+        raise _false(
+            f"the transactions included for block {height} are not the ones that consumed no id"
+        )
     return outcomes
 
 
 def rows_of(outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Certificate) -> Pairs:
-    """Return the rows that `Ledger.apply` would write for the block, except its link and its epoch; the record has
-    empty entries for missing transactions."""
+    """Return the rows that `Ledger.apply` would write for an outlined block, except its hash and
+    epoch rows. Omitted transactions are stored as empty entries.
+    """
     height, time_ms, rows = outline.header.height, outline.header.time_ms, Pairs()
     bodies: list[bytes] = []
     alone = iter(outline.alone)

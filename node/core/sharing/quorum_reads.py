@@ -1,52 +1,56 @@
-"""Lets readers wait until a quorum has confirmed that this node is not behind.
+"""Linearizable reads: holds readers until a quorum has confirmed that this node is up to date.
 
-The members are asked in rounds that readers share. Decided here: a reader that comes while a round is under way
-waits for the next one, since only a round that began after the reader's request answers it; a round without an
-answer is repeated; a reader is served once the certified ledger has reached the read index that its round returned.
-An answer holds within its epoch: after a change of members the round is repeated. Not here: what makes a read index
-true (`consensus`), how long a reader waits (`runtime.driver`).
+Readers share read index rounds. A reader that arrives during a round waits for the next one,
+because only a round that started after its request is valid for it. An unanswered round is retried.
+A reader is released once the certified ledger reaches its round's read index. A result is valid
+only within its epoch, so the round is repeated after a validator set change.
+
+The engines in `consensus` compute the read index, and `node.runtime.driver` enforces the reader's
+timeout.
 """
 
 from tallystick.network.wire.ids import Height
 
 ASK_AGAIN_MS = 200
-"""If a round has no answer after this time, another one begins: a message was lost, or a leader failed. Late answers
-still count."""
+"""How long to wait for a round before starting another, in case a message was lost or the leader
+failed. Late responses still count.
+"""
 
 ROUND_BITS = 20
-"""A process numbers its rounds from the clock, shifted by this many bits, so that two runs of a node never use the
-same numbers."""
+"""Round numbers start at the startup time shifted left by this many bits, so that a restarted node
+never reuses one.
+"""
 
 
 class QuorumReads:
-    """The waiting readers of one replica."""
+    """The readers that are waiting for a quorum read on one replica."""
 
     def __init__(self, now_ms: int) -> None:
         self._began = self._round = now_ms << ROUND_BITS
-        """Rounds up to this number belong to an earlier process."""
+        """Round numbers up to this one belong to an earlier process."""
         self._asked_ms: int | None = None
-        """When the newest round began; None once it has been answered."""
+        """When the latest round started, or None once it has been answered."""
         self._epoch: int = 0
         self._waiting: dict[int, int] = {}
-        """For each reader's token, the first round that answers it."""
+        """For each reader's token, the first round that is valid for it."""
         self._known: tuple[int, Height] = (-1, Height(0))
-        """The newest answered round, and its read index."""
+        """The latest answered round and its read index."""
 
     def ask(self, token: int) -> None:
-        """Let the reader with this token wait for the next round."""
+        """Register a reader to wait for the next round."""
         self._waiting[token] = self._round + 1
 
     @property
     def waits(self) -> bool:
-        """Whether any reader waits."""
+        """True if any reader is waiting."""
         return bool(self._waiting)
 
     def forget(self, token: int) -> None:
-        """Drop a reader that has left."""
+        """Remove a reader that has stopped waiting."""
         self._waiting.pop(token, None)
 
     def round_due(self, now_ms: int, epoch: int) -> int | None:
-        """Return the number of the round that the engine should begin now, or None."""
+        """Return the number of the round that the engine should start now, or None."""
         if epoch != self._epoch:
             self._epoch, self._asked_ms = epoch, None
             self._waiting = dict.fromkeys(self._waiting, self._round + 1)
@@ -58,9 +62,11 @@ class QuorumReads:
         return self._round
 
     def known(self, round_: int, index: Height) -> None:
-        """Take the engine's answer to a round, not necessarily the newest. Answers to rounds that this process has
-        not begun are ignored: an earlier one asked, before a clock was set back or forward, and they say nothing of
-        what has become final since."""
+        """Record the engine's read index for a round, which need not be the latest.
+
+        Rounds that this process did not start are ignored. They belong to an earlier process,
+        possibly from before a clock change, and say nothing about blocks finalized since.
+        """
         if not self._began < round_ <= self._round:
             return
         if round_ > self._known[0]:
@@ -69,8 +75,9 @@ class QuorumReads:
             self._asked_ms = None
 
     def readable(self, height: int) -> list[int]:
-        """Return the readers that may read now, and drop them here: their round is answered, and the certified
-        ledger, at `height`, has reached its index."""
+        """Remove and return the readers that may proceed: their round is answered, and the ledger's
+        `height` has reached its read index.
+        """
         round_, index = self._known
         if height < index:
             return []
@@ -81,12 +88,12 @@ class QuorumReads:
 
     @property
     def deadline_ms(self) -> int | None:
-        """When the newest round must be repeated; None while no reader waits for it."""
+        """When the latest round must be retried, or None if no reader is waiting for it."""
         return (
             self._asked_ms + ASK_AGAIN_MS if self._wanting and self._asked_ms is not None else None
         )
 
     @property
     def _wanting(self) -> bool:
-        """Whether a reader waits for a round that is not answered yet."""
+        """True if any reader is waiting for a round that has not been answered."""
         return any(first > self._known[0] for first in self._waiting.values())

@@ -1,9 +1,9 @@
-"""Gives out runs of final blocks with their transactions, for programs that keep a ledger's history beside the nodes
+"""Serves ranges of final blocks, with their transactions, to indexers such as the books service
 (`node.books`).
 
-Decided here: what a run holds beside the blocks, so that it can be checked, and receipts be made, from the run
-alone. It ends with a block that has a certificate of its own. The other blocks are proven by that block's history,
-whose peaks are included. Not here: how a run is checked (`node.books.following.checking`).
+A range contains everything needed to verify it and to build receipts from it. It ends with a block
+that has its own certificate. The earlier blocks are proven against that block's history tree, whose
+peaks are included. `node.books.following.checking` verifies a range.
 """
 
 from typing import Annotated, Final, Literal
@@ -22,54 +22,61 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 
 RUN_BYTES: Final = 1024 * 1024
-"""A run ends with the block that brings it to this size: some milliseconds of the node's time."""
+"""A range ends once it reaches this size, which takes the node a few milliseconds to serve."""
 RUN_BLOCKS: Final = 64
-"""A run also ends at this many blocks. An empty block, as in an idle network, costs about as much as ten payments."""
+"""A range also ends after this many blocks. An empty block, as on an idle network, costs about as
+much as ten payments.
+"""
 RUN_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The longest run that is accepted. Blocks that a node caught up with share a certificate, so they come in one run:
-up to 64 blocks or 4 MB of transactions."""
+"""Maximum accepted size of a range. Blocks that a node fetched during catch-up share one
+certificate and must be served together: up to 64 blocks or 4 MB of transactions.
+"""
 
 
 class RunBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One final block."""
+    """One final block in a block range."""
 
     header: Header
     result: Result
     bodies: tuple[bytes, ...]
-    """All its transactions."""
+    """All of the block's raw transactions."""
     outcomes: tuple[bytes, ...]
     findings: tuple[bytes, ...]
-    """For each transaction what the outcome commits to: the encoded `ShownFindings`, or nothing. Empty if no rule ran, in blocks below level
-    2, and where the node does not have them any more."""
+    """For each transaction, the encoded `ShownFindings` that its outcome commits to, or empty
+    bytes. The tuple is empty if no rule ran, below protocol level 2, or if the node no longer has
+    the findings.
+    """
 
 
 class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Neighbouring final blocks of one epoch, ascending."""
+    """Consecutive final blocks of one epoch, in ascending order."""
 
     version: Literal[1]
     blocks: Annotated[tuple[RunBlock, ...], Meta(min_length=1)]
     certificate: Certificate
-    """Certifies the last block's link."""
+    """The quorum certificate of the last block."""
     peaks: Annotated[bytes, Meta(max_length=32 * 64)]
-    """`merkle.Log.peaks` over the links below the first block; empty for a single block, which needs no history."""
+    """The `merkle.Log.peaks` of the block hashes below the first block. Empty for a single block,
+    which needs no history proof.
+    """
     opens: EpochMembers | None
-    """If the last block closes its epoch: who votes in the next one."""
+    """The next validator set, if the last block closes its epoch."""
 
 
 BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RUN_BYTES_MAX)
 
 
 class GivenRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A node's answer to a request for blocks."""
+    """A node's response to a request for a block range."""
 
     height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
-    """Height of the node's last final block: an unproven claim, on which nothing depends."""
+    """Height of the node's last final block. This is unverified, and nothing depends on it."""
     run: Raw
-    """A `BlockRun`; nil if there is no such block yet."""
+    """An encoded `BlockRun`, or nil if the requested block does not exist yet."""
 
 
 class _Stored(Struct, array_like=True, frozen=True):
-    """A `BlockRecord` of either form whose transactions and outcomes are passed on as they are."""
+    """A `BlockRecord` in either format, with its transactions and outcomes left undecoded."""
 
     header: Header
     result: Result
@@ -84,12 +91,15 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def run_from(ledger: Ledger, first: int) -> bytes:
-    """Return the encoded `GivenRun` of the final blocks from `first` on. Raises `Refused(BELOW_SNAPSHOT)` if their
-    transactions are not here any more."""
+    """Return the encoded `GivenRun` of the final blocks starting at height `first`.
+
+    Raises `Refused(BELOW_SNAPSHOT)` if this node no longer has their transactions.
+    """
     if first < ledger.blocks.whole_from:
         raise Refused(
             RejectReason.BELOW_SNAPSHOT,
-            f"Blocks have their transactions from height {ledger.blocks.whole_from} on here. Ask another node.",
+            f"This node has complete blocks only from height {ledger.blocks.whole_from} "
+            "onward. Try another node.",
             whole_from=ledger.blocks.whole_from,
         )
     if first > ledger.height:
@@ -99,7 +109,7 @@ def run_from(ledger: Ledger, first: int) -> bytes:
     while True:
         height = first + len(blocks)
         row = ledger.rows.get(schema.at_height(schema.BLOCK, height))
-        found = _stored(present(row, "a final block without its record", height=height))
+        found = _stored(present(row, "a final block is missing from the database", height=height))
         blocks.append((found.header, found.result, found.bodies, found.outcomes, found.findings))
         size += len(found.bodies) + len(found.outcomes) + len(found.findings)
         closes = found.result.next_epoch != NO_CHANGE

@@ -1,8 +1,8 @@
-"""Answers peers that lack blocks: sends final ones with a certificate over the last, and single blocks that are not
-final.
+"""Serves blocks to peers that are catching up: ranges of final blocks with a certificate, and
+individual non-final blocks.
 
-Decided here: how much one peer may request, and where a run of blocks ends (no later than its epoch). Not here: how
-the peer checks an answer (`catch_up`).
+Requests are rate-limited per peer, and a range never extends past the end of an epoch.
+`node.core.sharing.catch_up` verifies the responses on the requesting side.
 """
 
 from dataclasses import dataclass, field
@@ -36,13 +36,14 @@ from tallystick.node.core.sharing.snapshots import Snapshots
 from tallystick.node.core.step import Step
 
 SERVED_BYTES_MIN = 64 * 1024
-"""Every answer counts as at least this much, which allows 250 requests per second. A request has a few bytes, an
-answer up to 4 MB."""
+"""The minimum size charged for a response, which allows 250 requests per second. A request is a few
+bytes, but a response can be 4 MB.
+"""
 
 
 @dataclass(slots=True)
 class Served:
-    """Answers requests on the catch-up channel."""
+    """Responds to requests on the catch-up channel."""
 
     allowance: Allowance = field(default_factory=lambda: Allowance(SERVED_BYTES_MIN))
     snapshots: Snapshots = field(default_factory=Snapshots)
@@ -56,7 +57,9 @@ class Served:
         now_ms: int,
         step: Step,
     ) -> None:
-        """Answer one request, unless the peer asks for too much. Other messages are ignored."""
+        """Respond to one catch-up request, unless the peer is over its rate limit. Messages that
+        are not requests are ignored.
+        """
         if isinstance(asked, AskHorizon | AskOutlines | AskState):
             found = self.snapshots.answer(asked, peer, ledger, now_ms, catch_up.RUN_BYTES_MAX)
             if found is None:
@@ -78,14 +81,16 @@ class Served:
 
 
 def _give(answer: bytes, peer: NodeId, step: Step) -> None:
-    """Send the answer, unless it is longer than a frame may be."""
+    """Send a response, unless it exceeds the maximum frame size."""
     if len(answer) > payload_bytes_max(Channel.CATCH_UP):
         return step.note("answer-too-large", peer=peer, bytes=len(answer))
     return step.hearsay(Channel.CATCH_UP, answer, peer)
 
 
 def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
-    """Return final blocks from `height` on; the last one has a certificate of its own."""
+    """Return a range of final blocks that starts at `height` and ends with a block that has its own
+    certificate.
+    """
     if ledger.blocks.whole_from > max(1, height):
         return BelowSnapshot(height, ledger.blocks.whole_from)
     blocks: list[FinalBlock] = []

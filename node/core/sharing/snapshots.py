@@ -1,9 +1,12 @@
-"""Sends snapshots to nodes that join: the state of one certified block in small chunks, and outlines of all blocks.
+"""Serves snapshots to joining nodes: the state at one certified block in small chunks, and outlines
+of all blocks.
 
-The rows come from the store's own iterators, which keep showing one height while the ledger goes on; nothing is
-copied or computed beforehand. Decided here: settling comes first. All nodes that join share one budget, and one that
-asks for more is told when to ask again. At most one state is held for each peer, a few in all, and it is dropped
-when the peer stops asking. Not here: what a snapshot must prove (`outlines`, `node.upkeep.join.snapshots`).
+Rows come from the store's iterators, which keep a consistent view of one height while the ledger
+advances, so nothing is copied or precomputed. Settlement has priority: all joining nodes share one
+rate limit, and a node that exceeds it is told when to retry. At most one state is held open per
+peer and only a few in total, and each is released when its peer stops requesting chunks.
+
+`node.core.sharing.outlines` and `node.upkeep.join.snapshots` verify a snapshot.
 """
 
 from collections.abc import Iterator
@@ -29,61 +32,71 @@ from tallystick.node.core.messages import (
 from tallystick.node.core.sharing.outlines import outlines_from
 
 READ_BYTES_PER_MS = 1024
-"""How much all joining nodes together may make us read: 1 MB/s of accounts, which are read at 34 MB/s, so 3 % of the
-core's time."""
+"""The read budget shared by all joining nodes: 1 MB/s of accounts. Accounts are read at 34 MB/s, so
+this is 3% of the core's time.
+"""
 
 ROW_BYTES = 80
-"""What a row costs in this budget whatever its length: 3 µs for a sealed row, as long as it takes to read this many
-bytes of accounts."""
+"""The fixed cost of a row against the budget. An encrypted row takes 3 µs, the same as reading this
+many bytes of accounts.
+"""
 
 BYTES_CHEAPER = 4
-"""In addition each byte costs a quarter of a byte: large rows, such as blocks and the entries of windows, cost
-little more than their sending."""
+"""Divisor for a row's size-dependent cost. Large rows, such as blocks and window entries, cost
+little more than the time to send them.
+"""
 
 STATE_TABLES: Final = (schema.ACCOUNT, schema.RECORD, schema.CONSUMED)
-"""The tables that are sent as the state; `node.upkeep.join.snapshots` checks every row against the certified state
-root. Windows are sent whole, closed ones too, so that the new node can prove absences like any other."""
+"""The tables that make up a state snapshot. `node.upkeep.join.snapshots` verifies every row against
+the certified state root. Expiry windows are sent in full, including closed ones, so that the new
+node can serve non-inclusion proofs.
+"""
 
 ACTIVE_MS = 1_000
-"""Peers that have asked within this time share the budget."""
+"""Peers that have sent a request within this interval share the budget."""
 
 EARLY_MAX = 64
-"""How many requests a peer may make before its turn and still get an answer. An honest peer makes one or two; a
-flood must not take our time."""
+"""Maximum number of premature requests from a peer that still get a response. An honest peer sends
+one or two, and a flood must not consume our time.
+"""
 
 STATES_MAX = 4
-"""States held at once. For each, the database must keep rows that were overwritten since."""
+"""Maximum number of states held open at a time. Each forces the database to retain rows that have
+since been overwritten.
+"""
 
 IDLE_MS = 30_000
-"""A state is dropped when its peer has not asked for so long: three times the time that a joining node waits for an
-answer."""
+"""A state is released after its peer has been idle this long, which is three times a joining node's
+response timeout.
+"""
 
 
 @dataclass(slots=True)
 class _State:
-    """The state of one height, and how far one peer has taken it."""
+    """An open state snapshot at one height, and one peer's progress through it."""
 
     height: Height
     rows: Iterator[tuple[bytes, bytes]]
     next_number: int
     newest: StateChunk
-    """The last chunk sent; it is sent again if the peer asks for it again."""
+    """The last chunk sent, kept in case the peer requests it again."""
     used_ms: int
 
 
 @dataclass(slots=True)
 class Snapshots:
-    """The snapshots that one member sends, and their budget."""
+    """Serves state snapshots from one validator, within a shared rate limit."""
 
     _free_ms: int = 0
-    """The moment from which on the budget allows more."""
+    """The time at which the shared budget allows the next response."""
     _asked_ms: dict[NodeId, int] = field(default_factory=dict)
-    """When each peer last asked."""
+    """When each peer last sent a request."""
     _turn_ms: dict[NodeId, int] = field(default_factory=dict)
-    """The moment from which on each peer gets something again. Peers that ask at the same time get equal shares,
-    however often they ask."""
+    """The time at which each peer may be served again. Concurrent peers get equal shares, however
+    often they send requests.
+    """
     _early: dict[NodeId, int] = field(default_factory=dict)
-    """How often each peer has asked since it last got something."""
+    """Number of premature requests from each peer since it was last served."""
     _states: dict[NodeId, _State] = field(default_factory=dict)
 
     def answer(
@@ -94,8 +107,9 @@ class Snapshots:
         now_ms: int,
         run_bytes_max: int,
     ) -> CatchUpMessage | None:
-        """Return the chunk or run that was requested, or how long the peer must wait for it; None if the peer
-        ignores that."""
+        """Return the requested state chunk or outlines, or a message that tells the peer how long
+        to wait. Return None if the peer keeps ignoring that delay.
+        """
         self._asked_ms[peer] = now_ms
         wait_ms = max(self._free_ms, self._turn_ms.get(peer, 0)) - now_ms
         if wait_ms > 0:
@@ -111,12 +125,13 @@ class Snapshots:
         try:
             return self._state(asked, peer, ledger, now_ms)
         except OperationalError:
-            # Rows under a key that was replaced meanwhile no longer open. Any other damage would show in our own reads.
+            # Rows encrypted under a key that has since been rotated can no longer be decrypted. Any
+            # other damage would show up in our own reads.
             self._states.pop(peer, None)
             return StateGone(asked.height)
 
     def sweep(self, now_ms: int) -> None:
-        """Drop the states that peers no longer ask for."""
+        """Release the states of peers that have stopped sending requests."""
         for peer in [
             each for each, state in self._states.items() if now_ms > state.used_ms + IDLE_MS
         ]:
@@ -143,8 +158,11 @@ class Snapshots:
         return self._next(state, peer, now_ms)
 
     def _begin(self, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
-        """Hold the state of the last final block for a peer, and return its first chunk. The state must be that of a
-        whole step, so no row may be left unsaved."""
+        """Open a snapshot of the state at the last final block for `peer`, and return its first
+        chunk.
+
+        The snapshot must reflect a complete step, so there must be no unsaved rows.
+        """
         certificate = ledger.blocks.certificate
         if certificate is None or certificate.height != ledger.height or ledger.rows.unsaved:
             return NotNow(100)
@@ -152,7 +170,7 @@ class Snapshots:
         self.sweep(now_ms)
         if len(self._states) >= STATES_MAX:
             return NotNow(1_000)
-        # A list, so that all scans begin now, at the same height.
+        # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
         self._spend(bounds.STATE_CHUNK_BYTES, peer, now_ms)
         gone = ledger.store.get(schema.WINDOWS_FROM)
