@@ -34,6 +34,7 @@ from tallystick.node.books.views import (
     Asset,
     KnownPayment,
     Line,
+    Page,
     Party,
     Point,
     Position,
@@ -192,7 +193,7 @@ def _time_of_lowest(look: Look, viewer: Viewer, totals: Totals) -> int | None:
 
 def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tuple[Cause, ...]:
     """What the account tried to pay since then and could not, by reason, the newest first."""
-    pages = {
+    pages: dict[EntryStatus, Page[Line]] = {
         status: history(look, viewer, account_, Wanted(status=status, from_ms=since_ms))
         for status in (Status.REJECTED, Status.EXPIRED)
     }

@@ -48,5 +48,5 @@ def test_amounts_are_strings() -> None:
 
 def test_a_payment_has_every_kind_that_the_ledger_knows() -> None:
     kinds = DOCUMENT["components"]["schemas"]["Payment"]["properties"]["kind"]["enum"]
-    assert kinds == [name.lower() for name in KIND_NAMES.values()]
+    assert kinds == [*(name.lower() for name in KIND_NAMES.values()), "unknown"]
     assert KIND_NAMES.keys() == KIND_OF.keys()
