@@ -4,12 +4,11 @@ Whose directory somebody reads and changes follows from his token (`seeing`): a 
 none. Not here: what is kept (`node.people.payees`), and the scopes that a change needs (`api.payees`, `pages.payees`).
 """
 
-import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, column, select, table
 
 from tallystick.network.proofs.payment import parse_account
 from tallystick.network.wire.faults import Refused, present
@@ -28,6 +27,9 @@ from tallystick.node.people.vault import Vault
 
 MEANT_MAX: Final = 5
 """Payees that are named where a text means several."""
+
+_GATEWAY: Final = table("iso_gateway", column("bank"))
+"""The bank whose ISO 20022 gateway uses this store. `node.iso` owns the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,25 @@ def bank_of(viewer: Viewer) -> int:
     if viewer.everything or viewer.bank is None:
         raise Refused(RejectReason.FORBIDDEN, "A directory of payees is for its own bank's people.")
     return viewer.bank
+
+
+def has_gateway(look: Look, viewer: Viewer) -> bool:
+    """Return whether an ISO 20022 gateway takes accounts from the viewer's directory."""
+    return _has_gateway(look.connection, bank_of(viewer))
+
+
+def _has_gateway(connection: Connection, bank: int) -> bool:
+    return connection.execute(select(_GATEWAY).where(_GATEWAY.c.bank == bank)).first() is not None
+
+
+def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:
+    """The gateway pays without a review of the payee, so a change can redirect the bank's money."""
+    if not gateway_scope and _has_gateway(connection, bank):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Your bank's ISO 20022 gateway pays the accounts in this directory. Changing it requires"
+            " the scope gateway, in addition to submit and read:own.",
+        )
 
 
 def vault_of(books: Books | Look) -> Vault:
@@ -122,6 +143,7 @@ async def put(
     *,
     replace: bool = False,
     check: bool = False,
+    gateway_scope: bool = False,
 ) -> Added:
     """Put payees into his bank's directory as somebody typed them, under `name`, `account`, `iban`, `bic` and `number`. All of them or, if
     anything is wrong, none: see `payees.add`."""
@@ -144,6 +166,7 @@ async def put(
         return Added(wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.WRONG_MAX])
 
     def work(connection: Connection) -> Added:
+        _check_gateway_scope(connection, bank, gateway_scope)
         new = [payee for _, payee in read]
         author = conceal_principal(vault, viewer.name)
         return payees.add(
@@ -153,11 +176,18 @@ async def put(
     return await books.database.keep(work)
 
 
-async def remove(books: Books, viewer: Viewer, id_: bytes, now_ms: int) -> None:
+async def remove(
+    books: Books, viewer: Viewer, id_: bytes, now_ms: int, *, gateway_scope: bool = False
+) -> None:
     """End an entry of his bank's directory."""
     bank = bank_of(viewer)
-    author = await asyncio.to_thread(conceal_principal, vault_of(books), viewer.name)
-    await books.database.keep(payees.remove, bank, id_, author, now_ms)
+
+    def work(connection: Connection) -> None:
+        _check_gateway_scope(connection, bank, gateway_scope)
+        author = conceal_principal(vault_of(books), viewer.name)
+        payees.remove(connection, bank, id_, author, now_ms)
+
+    await books.database.keep(work)
 
 
 def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], list[Wrong]]:

@@ -61,6 +61,7 @@ async def add(request: web.Request) -> web.Response:
         parts.now_ms(),
         replace=body.replace,
         check=body.check,
+        gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
     )
     wrong = [
         schemas.WrongPayee(place=each.place, field=each.field, sentence=each.sentence)
@@ -75,7 +76,8 @@ async def remove(request: web.Request) -> web.Response:
     """Route `remove_payee`."""
     _check_may_change(request)
     parts, id_ = request.app[BOOKS], _id(request.match_info["payee"])
-    await directory.remove(parts.books, viewer_in(request), id_, parts.now_ms())
+    viewer, scoped = viewer_in(request), Scope.GATEWAY in request[PRINCIPAL].scopes
+    await directory.remove(parts.books, viewer, id_, parts.now_ms(), gateway_scope=scoped)
     return _answer(Removed(removed=True))
 
 

@@ -76,7 +76,13 @@ async def remove(visit: Visit) -> web.StreamResponse:
     id_ = said.get("id", "")
     if len(id_) != 32 or not set(id_) <= set("0123456789abcdef"):
         raise Refused(RejectReason.BAD_REQUEST, "That is no payee's id.")
-    await directory.remove(visit.pages.books, visit.viewer, bytes.fromhex(id_), visit.now_ms)
+    await directory.remove(
+        visit.pages.books,
+        visit.viewer,
+        bytes.fromhex(id_),
+        visit.now_ms,
+        gateway_scope=visit.identity.gateway,
+    )
     return await _page(visit, removed=True)
 
 
@@ -92,7 +98,14 @@ _LABELS: Final = {
 
 async def _put(visit: Visit, typed: Sequence[Mapping[str, str]], said: dict[str, str]) -> Added:
     books, viewer = visit.pages.books, visit.viewer
-    return await directory.put(books, viewer, typed, visit.now_ms, replace="replace" in said)
+    return await directory.put(
+        books,
+        viewer,
+        typed,
+        visit.now_ms,
+        replace="replace" in said,
+        gateway_scope=visit.identity.gateway,
+    )
 
 
 async def _page(
@@ -113,6 +126,7 @@ async def _page(
         at = bytes.fromhex(before) if len(before) == 32 else None
         found = await visit.ask(directory.listed, at, ROWS + 1, ended=ended)
         more, found = len(found) > ROWS, found[:ROWS]
+    lacks_scope = not visit.identity.gateway and await visit.ask(directory.has_gateway)
     return visit.page(
         "payees.html",
         status=400 if faults else 200,
@@ -126,5 +140,5 @@ async def _page(
         done=done,
         removed=removed,
         warnings=warnings,
-        may_change=bool(visit.identity.token),
+        may_change=bool(visit.identity.token) and not lacks_scope,
     )

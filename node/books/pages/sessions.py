@@ -64,6 +64,8 @@ class Identity:
     """Whether the token is missing because no browser would keep it."""
     compliance: bool = False
     """Whether the token has the scope `compliance`."""
+    gateway: bool = False
+    """Whether the token has the scope `gateway`."""
 
 
 class Sessions:

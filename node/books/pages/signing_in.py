@@ -69,6 +69,7 @@ def identity_of(
         principal.issuer,
         principal.powers,
         compliance=Scope.COMPLIANCE in principal.scopes,
+        gateway=Scope.GATEWAY in principal.scopes,
     )
 
 

@@ -3,7 +3,9 @@
 import json
 
 import pytest
+from sqlalchemy import insert
 
+from tallystick.node.iso.tables import GATEWAY
 from tests.books.ledgers import everyday
 from tests.books.stage import BooksStage
 
@@ -88,3 +90,19 @@ def test_one_wrong_payee_keeps_all_out_and_each_fault_has_its_place(stage, day):
     root = day.town.root(day.bob.bank).account.hex()
     bank = {"name": "Birch", "account": root, "bic": "BIRCCHZZ"}
     assert put(stage, clerk(stage, day.alice), bob, bank)["added"] == 2
+
+
+def test_a_directory_that_a_gateway_uses_requires_the_scope_gateway(stage, day):
+    app, staff = clerk(stage, day.alice), stage.token("submit read:own gateway", day.alice.bank)
+    bob = {"name": "Bob", "account": day.bob.account.hex(), "iban": IBAN}
+    assert put(stage, app, bob)["added"] == 1
+    row = {"number": 1, "bank": day.alice.bank, "account": b"", "holder": b"", "renewed_ms": 0}
+    stage.run(stage.database.keep(lambda store: store.execute(insert(GATEWAY), row)))
+    redirected = {"payees": [bob | {"account": day.carol.account.hex()}], "replace": True}
+    (entry,) = call(stage, "GET", "", app).document["payees"]
+    assert call(stage, "POST", "", app, redirected).status == 403
+    assert call(stage, "DELETE", f"/{entry['id']}", app).status == 403
+    assert call(stage, "GET", "", app).document["payees"] == [entry]
+    assert put(stage, clerk(stage, day.carol), bob)["added"] == 1, "their bank has no gateway"
+    assert call(stage, "DELETE", f"/{entry['id']}", staff).status == 200
+    assert call(stage, "POST", "", staff, redirected).document["added"] == 1

@@ -1,7 +1,11 @@
 """The page of a bank's directory, and the names that it puts beside payments: for the bank's own people, and for nobody else."""
 
-import pytest
+import re
 
+import pytest
+from sqlalchemy import insert
+
+from tallystick.node.iso.tables import GATEWAY
 from tests.books.ledgers import everyday
 from tests.books.visitor import PagesStage, Visitor
 
@@ -137,3 +141,16 @@ def test_whoever_pays_by_name_sees_the_account_before_he_signs(tmp_path, day):
         page = clerk.send("/pay", payee="Bobby", **wish)
         assert (page.status, "'Bobby' is neither an account" in page.text) == (400, True)
         assert 'value="Bobby"' in page.html, "he corrects what he has typed"
+
+
+def test_a_directory_that_a_gateway_uses_requires_the_scope_gateway(stage, clerk, day):
+    row = {"number": 1, "bank": day.alice.bank, "account": b"", "holder": b"", "renewed_ms": 0}
+    stage.run(stage.database.keep(lambda store: store.execute(insert(GATEWAY), row)))
+    staff = Visitor(stage).signed_in(stage.token("submit read:own gateway", day.alice.bank))
+    assert "1 added." in staff.send("/payees", **bob(day)).text
+    (id_,) = re.findall(r'name="id" value="(\w+)"', staff.open("/payees").html)
+    assert "Add a payee" not in clerk.open("/payees").text
+    redirected = bob(day, account=day.carol.account.hex(), replace="yes")
+    assert clerk.send("/payees", **redirected).status == 403
+    assert clerk.send("/payees/remove", id=id_).status == 403
+    assert staff.send("/payees/remove", id=id_).status == 200
