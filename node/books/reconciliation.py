@@ -166,7 +166,9 @@ async def repair(
     vault = books.keys
     differences = await compare(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
-    accounts = await asyncio.to_thread(vault.erased)
+    logged, applied = await asyncio.to_thread(vault.erased), await books.database.keep(store.erased)
+    # Once the store has applied an erasure, records on its accounts are a returning customer's.
+    accounts = {id_: marks for id_, marks in logged.items() if id_ not in applied}
     doomed = sorted(differences.unfinished | (differences.keyless if discard_unreadable else set()))
     records = 0
     for some in batched(doomed):

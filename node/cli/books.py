@@ -15,6 +15,11 @@ from tallystick.node.cli.books_session import CommandError, erased_ids, reportin
 from tallystick.node.cli.output import fail, say, words_of
 from tallystick.node.storage.folder_contents import is_unused
 
+_ERASURE_LOGS_LOST = (
+    "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
+    " with `tallystick people repair --certificate FILE`, and place later legal holds again."
+)
+
 books_app = typer.Typer(
     no_args_is_help=True, help="Run the books: history, statements, streams and pages."
 )
@@ -182,9 +187,10 @@ def restore(
         genesis = NetworkFile.load(settings.network).genesis
         with closing(open_vault(settings, config)) as vault:
             done = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
+        warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
         if done.repaired.remaining:
             raise CommandError(
-                "REPAIR_INCOMPLETE", "the backup is restored", *done.repaired.remaining
+                "REPAIR_INCOMPLETE", "the backup is restored", *done.repaired.remaining, *warnings
             )
     lines = [
         f"Restored the backup of {created_at}.",
@@ -192,11 +198,7 @@ def restore(
     ]
     if done.previous_store is not None:
         lines.append(f"The previous store is {done.previous_store}. Delete it when all is well.")
-    if not done.knew_erasures:
-        lines.append(
-            "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
-            " with `tallystick people repair --certificate FILE`, and place later legal holds again."
-        )
+    lines += warnings
     document: dict[str, object] = {
         "created_at": created_at,
         "records_erased": done.repaired.records,

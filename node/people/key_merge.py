@@ -78,6 +78,10 @@ def merge(keys: Keys, backup: Connection) -> None:
 
 def _merge_people(target: Connection, backup: Connection) -> None:
     erased = set(target.scalars(select(ERASURES.c.person)))
+    # An outdated key database may still have the marks of erased ids. They must not displace those
+    # of a customer who has returned. The erasure log has what `repair` needs of them.
+    for table in (MARKS, NAMES):
+        target.execute(delete(table).where(table.c.person.in_(select(ERASURES.c.person))))
     present = set(target.scalars(select(PEOPLE.c.id)))
     groups: dict[bytes, list[dict[str, Any]]] = {}
     for row in _rows(backup, PEOPLE):

@@ -86,6 +86,16 @@ def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
     return secret
 
 
+def belongs_to(connection: Connection, secret: bytes | None) -> bool:
+    """Return whether a key database of any format is paired with the store that has `secret`."""
+    row = connection.execute(select(BOOK)).one_or_none()
+    if row is None or secret is None:
+        return False
+    if row.format == 1:
+        return bytes(row.name) == secret
+    return MarkCipher(secret).fingerprint in set(connection.scalars(select(STORES.c.fingerprint)))
+
+
 def initialize(connection: Connection) -> None:
     """Write the first rows of an empty key database."""
     connection.execute(insert(BOOK), {"name": b"", "format": FORMAT})

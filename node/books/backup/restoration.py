@@ -29,7 +29,8 @@ from tallystick.node.books.kept.tables import NOTES, REFERENCES, WEBHOOKS
 from tallystick.node.books.reconciliation import Repaired
 from tallystick.node.books.snapshot import Books
 from tallystick.node.people.key_merge import merge, open_key_backup
-from tallystick.node.people.keys import SqliteKeys
+from tallystick.node.people.key_upgrade import belongs_to
+from tallystick.node.people.keys import Keys, SqliteKeys
 from tallystick.node.people.records import Kind
 from tallystick.node.people.store import ERASED, LINKS, erased
 from tallystick.node.people.vault import PersonId, Vault
@@ -56,7 +57,7 @@ class Restored:
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""
     knew_erasures: bool
-    """False if neither the previous key database nor the previous store could be read."""
+    """False if the key database and the store were both lost, or were created after that loss."""
 
 
 async def restore(
@@ -96,19 +97,22 @@ def _put_back(
             backup = stack.enter_context(open_key_backup(keys_file, secret))
         stack.enter_context(store.offline())
         has_keys = vault.keys.exists()
+        if has_keys:
+            _require_intact(vault.keys)
+        is_paired = has_keys and vault.keys.read(lambda keys: belongs_to(keys, secret))
         logged = _erasures_in(store, secret, source)
         if secret is not None:
             if backup is not None:
                 _merge_keys(vault, backup, has_keys)
-            elif not has_keys:
+            elif not is_paired:
                 raise OperationalError(
-                    f"neither the key database nor the backup's {manifest.keys_file} exists."
-                    " Name this or any later key backup with --keys"
+                    f"neither this store's key database nor the backup's {manifest.keys_file}"
+                    " exists. Name this or any later key backup with --keys"
                 )
             vault.begin(secret)
             reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
         previous = None if source.keys_only else store.replace(store_file)
-        return previous, has_keys or logged is not None
+        return previous, is_paired or logged is not None
 
 
 def _keys_file(manifest: Manifest, source: Source) -> Path | None:
@@ -146,16 +150,18 @@ def _has_records(connection: Connection) -> bool:
     return any(connection.execute(select(table).limit(1)).first() for table in tables)
 
 
+def _require_intact(keys: Keys) -> None:
+    if isinstance(keys, SqliteKeys) and not keys.is_intact():
+        raise OperationalError(
+            f"the key database {keys.where} is corrupt. Move it away, run the restore again, and"
+            " then delete it"
+        )
+
+
 def _merge_keys(vault: Vault, backup: Connection, has_keys: bool) -> None:
     keys = vault.keys
-    if isinstance(keys, SqliteKeys):
-        if has_keys and not keys.is_intact():
-            raise OperationalError(
-                f"the key database {keys.where} is corrupt. Move it away, run the restore again,"
-                " and then delete it"
-            )
-        if not has_keys:
-            keys.path.with_name(keys.path.name + "-journal").unlink(missing_ok=True)
-            keys.path.touch(0o600)
-            inherit_owner(keys.path, keys.path.parent)
+    if isinstance(keys, SqliteKeys) and not has_keys:
+        keys.path.with_name(keys.path.name + "-journal").unlink(missing_ok=True)
+        keys.path.touch(0o600)
+        inherit_owner(keys.path, keys.path.parent)
     merge(keys, backup)

@@ -24,6 +24,7 @@ from tallystick.node.books.kept import notes, references
 from tallystick.node.books.snapshot import Books
 from tallystick.node.cli.record_kinds import KINDS
 from tallystick.node.people.key_upgrade import ALL_TABLES
+from tallystick.node.people.marks import account_mark, name_mark
 from tallystick.node.people.vault import open_vault
 from tests.books.customers import BANK, two_customers
 
@@ -179,6 +180,38 @@ async def test_a_new_store_with_old_keys_raises_an_alert_and_can_still_be_restor
     assert await site.state() == ([], ["new store"])
     await site.restore(site.backup)
     assert await site.state() == EVERYTHING
+
+
+@only_sqlite
+async def test_keys_created_on_a_new_machine_do_not_count_as_an_erasure_log(site):
+    await site.erase_erika()
+    for path in site.folder.glob("*.sqlite*"):
+        path.unlink()
+    assert await site.state() == ([], []), "the service started before the restore"
+    moved = site.backup.keys_file.rename(site.folder / "moved-keys")
+    with pytest.raises(OperationalError, match="--keys"):
+        await site.restore(site.backup)
+    assert not (await site.restore(site.backup, keys_file=moved)).knew_erasures
+
+
+@only_sqlite
+@pytest.mark.parametrize("newer_keys", ["merged into old keys", "current"])
+async def test_repeating_an_erasure_spares_a_customer_who_has_returned(site, newer_keys):
+    ids = await site.erase_erika()
+    async with site.running() as books:
+        returned = books.keys.person(account_mark(site.erika.account), name_mark("Erika Neu"))
+        books.keys.hold(returned, "a new case", 9)
+        await books.database.keep(notes.write, books.keys, BANK, site.erika.account, None, "new", 9)
+    newer = site.back_up()
+    if newer_keys != "current":
+        shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
+    done = await site.restore(newer, keys_only=True, erased=ids)
+    assert not done.repaired.remaining
+    async with site.running() as books:
+        assert books.keys.meant("Erika Mustermann") == []
+        known = await known_about(books, KINDS, *books.keys.meant(site.erika.account.hex()))
+        assert known.hold == ("a new case", 9)
+        assert [each.says["note"] for each in known.records["notes"]] == ["new"]
 
 
 async def test_a_restore_is_refused_while_a_service_has_the_store_open(site, monkeypatch):
