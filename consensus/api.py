@@ -25,7 +25,7 @@ from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 # -- Events ----------------------------------------------------------------------------------------
 
 
-class Heard(Struct, frozen=True):
+class MessageReceived(Struct, frozen=True):
     """A message from a validator. The sender is authenticated, but the content is untrusted."""
 
     sender: NodeId
@@ -51,7 +51,7 @@ class BlockMade(Struct, frozen=True):
     transactions: int
 
 
-class Judgement(Enum):
+class ValidationResult(Enum):
     """The result of validating a proposed block."""
 
     AGREE = "agree"
@@ -64,12 +64,12 @@ class Judgement(Enum):
     """The block is valid, but execution failed or produced a different block hash."""
 
 
-class Judged(Struct, frozen=True):
+class BlockValidated(Struct, frozen=True):
     """The response to `ValidateBlock`, delivered immediately or in a later step."""
 
     view: View
     link: Link
-    verdict: Judgement
+    verdict: ValidationResult
     own_link: Link | None = None
     """The block hash that our own execution produced, if any."""
 
@@ -106,7 +106,7 @@ class HandOver(Struct, frozen=True):
     to: NodeId | None = None
 
 
-class Unfair(Struct, frozen=True):
+class CensorshipDetected(Struct, frozen=True):
     """The leader of `view` keeps omitting overdue transactions of `bank` from its blocks."""
 
     view: View
@@ -122,16 +122,16 @@ class Tick(Struct, frozen=True):
 
 
 Event: TypeAlias = (
-    Heard
+    MessageReceived
     | WorkWaiting
     | BlockMade
-    | Judged
+    | BlockValidated
     | CaughtUp
     | PeerUp
     | PeerDown
     | ReadIndex
     | HandOver
-    | Unfair
+    | CensorshipDetected
     | Tick
 )
 
@@ -150,7 +150,7 @@ class Block(Struct, frozen=True):
     """True for the last block of an epoch. Only the next epoch's engine builds on it."""
 
 
-class Say(Struct, frozen=True):
+class SendMessage(Struct, frozen=True):
     """Send a message to validator `to`, or to all other validators if `to` is None.
 
     If `after_sync` is set, the message is sent only after all records up to this call are durable,
@@ -159,16 +159,16 @@ class Say(Struct, frozen=True):
 
     message: bytes
     to: NodeId | None = None
-    promise: bool = False
+    after_sync: bool = False
 
 
-class KeepRecord(Struct, frozen=True):
+class PersistRecord(Struct, frozen=True):
     """Write the engine's state record to disk, replacing the previous one."""
 
     record: bytes
 
 
-class KeepGuard(Struct, frozen=True):
+class PersistGuard(Struct, frozen=True):
     """Write the double-sign guard's record to the database, then to the file next to the vote key.
     Both writes precede any `after_sync` message.
     """
@@ -176,7 +176,7 @@ class KeepGuard(Struct, frozen=True):
     record: bytes
 
 
-class KeepBlock(Struct, frozen=True):
+class PersistBlock(Struct, frozen=True):
     """Write this block and its transactions to disk, atomically with the records from the same
     call.
     """
@@ -184,7 +184,7 @@ class KeepBlock(Struct, frozen=True):
     block: Block
 
 
-class HoldBlock(Struct, frozen=True):
+class CacheBlock(Struct, frozen=True):
     """Cache this block in memory, because a certificate for it may still arrive. We have not voted
     for it.
     """
@@ -201,7 +201,7 @@ class MakeBlock(Struct, frozen=True):
     """If True, build the block without transactions."""
 
 
-class Judge(Struct, frozen=True):
+class ValidateBlock(Struct, frozen=True):
     """Validate and execute a proposed block, and compare the resulting block hash. The replica
     responds with `BlockValidated`.
     """
@@ -260,7 +260,7 @@ class ViewEntered(Struct, frozen=True):
     view: View
 
 
-class Convict(Struct, frozen=True):
+class ReportEvidence(Struct, frozen=True):
     """Store evidence that a validator signed two conflicting statements (see
     `network.proofs.evidence`).
     """
@@ -277,7 +277,7 @@ class Anomaly(Struct, frozen=True):
     halt: bool = False
 
 
-class Note(Struct, frozen=True):
+class Trace(Struct, frozen=True):
     """A structured trace event for logs and test transcripts."""
 
     name: str
@@ -285,21 +285,21 @@ class Note(Struct, frozen=True):
 
 
 Effect: TypeAlias = (
-    Say
-    | KeepRecord
-    | KeepGuard
-    | KeepBlock
-    | HoldBlock
+    SendMessage
+    | PersistRecord
+    | PersistGuard
+    | PersistBlock
+    | CacheBlock
     | MakeBlock
-    | Judge
+    | ValidateBlock
     | Final
     | Behind
     | IndexKnown
     | EpochAhead
     | ViewEntered
-    | Convict
+    | ReportEvidence
     | Anomaly
-    | Note
+    | Trace
 )
 
 

@@ -47,7 +47,9 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     said: Said
 
 
-class AskSigned(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
+class SignedStatementsRequest(
+    Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12
+):
     """Asks a peer which statements the sender's key has signed in this epoch. Sent after a restart
     and at the start of an epoch.
     """
@@ -57,7 +59,9 @@ class AskSigned(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     """Unique for each restart, so that replies to an earlier request are ignored."""
 
 
-class ShowSigned(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
+class SignedStatementsReply(
+    Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13
+):
     """The reply to `SignedStatementsRequest`: the highest statement of each kind that the sender
     has seen.
 
@@ -110,9 +114,11 @@ class Asker(Protocol):
     halted: bool
     out: list[Effect]
 
-    def say(self, message: AskSigned | ShowSigned, to: NodeId | None = None) -> None: ...
+    def send(
+        self, message: SignedStatementsRequest | SignedStatementsReply, to: NodeId | None = None
+    ) -> None: ...
 
-    def note(self, name: str, **facts: object) -> None: ...
+    def trace(self, name: str, **facts: object) -> None: ...
 
 
 def begin(state: Asker, quorum: int, record: bytes | None, now_ms: int) -> None:
@@ -129,7 +135,7 @@ def ask(state: Asker, peer: NodeId) -> None:
     """
     asking = state.asking
     if asking is not None and peer not in asking.answered:
-        state.say(AskSigned(state.setup.epoch, asking.round), peer)
+        state.send(SignedStatementsRequest(state.setup.epoch, asking.round), peer)
 
 
 def ask_again(state: Asker) -> None:
@@ -140,7 +146,7 @@ def ask_again(state: Asker) -> None:
         ask(state, peer)
 
 
-def on_show(state: Asker, sender: NodeId, shown: ShowSigned) -> bool:
+def on_show(state: Asker, sender: NodeId, shown: SignedStatementsReply) -> bool:
     """Verify a peer's reply to the rollback check. Return True if it completes the check, so that
     the engine may now sign.
     """
@@ -152,7 +158,7 @@ def on_show(state: Asker, sender: NodeId, shown: ShowSigned) -> bool:
     if asking is state.asked:
         asking.answered.add(sender)  # verify only one late reply per peer
     if not all(is_genuine(state, state.setup.me, each) for each in shown.statements):
-        state.note("forged-statement", sender=sender)
+        state.trace("forged-statement", sender=sender)
         return False
     for each in shown.statements:
         if not knows(asking.guard, state.setup.epoch, each):
@@ -163,7 +169,7 @@ def on_show(state: Asker, sender: NodeId, shown: ShowSigned) -> bool:
         return False
     asking.guard = state.guard
     state.asking, state.asked = None, asking
-    state.note("peers-asked", answers=len(asking.answered))
+    state.trace("peers-asked", answers=len(asking.answered))
     return True
 
 
@@ -211,14 +217,14 @@ def shown_digest(phase: int, epoch: int, view: int, height: int, link: bytes) ->
 
 
 def answer(
-    state: Asker, sender: NodeId, asked: AskSigned, statements: tuple[Statement, ...]
+    state: Asker, sender: NodeId, asked: SignedStatementsRequest, statements: tuple[Statement, ...]
 ) -> None:
     """Reply to a peer's rollback check with the statements that we have seen from its key.
 
     We reply even while our own check is in progress. In that case we also send our request, because
     the peer is evidently up.
     """
-    state.say(ShowSigned(state.setup.epoch, asked.round, statements), sender)
+    state.send(SignedStatementsReply(state.setup.epoch, asked.round, statements), sender)
     ask(state, sender)
 
 

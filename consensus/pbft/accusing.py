@@ -13,7 +13,7 @@ which faulty validators can be identified at all. `consensus.accountability.evid
 two signatures.
 """
 
-from tallystick.consensus.api import Convict
+from tallystick.consensus.api import ReportEvidence
 from tallystick.consensus.pbft.messages import (
     NewView,
     Proposal,
@@ -56,8 +56,8 @@ def _accuse(
         return False
     found = state.convictions.weigh(signer, key, kind, view, height, pair)
     if found is not None:
-        state.out.append(Convict(found))
-        state.note("convicted", sender=signer, kind=kind.name, view=view, height=height)
+        state.out.append(ReportEvidence(found))
+        state.trace("convicted", sender=signer, kind=kind.name, view=view, height=height)
     return state.convictions.convicted(signer, kind, view, height)
 
 
@@ -72,7 +72,7 @@ def two_votes(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> N
         about_block(later.link, later.parent_link, later.signature),
     )
     if not _accuse(state, sender, kind, later.view, later.height, pair) and sender != state.setup.me:  # fmt: skip
-        state.note("forged-vote", sender=sender)
+        state.trace("forged-vote", sender=sender)
 
 
 def two_proposals(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
@@ -86,7 +86,7 @@ def two_proposals(state: PbftState, sender: NodeId, later: Proposal, height: Hei
         about_block(link, parent_link, later.signature),
     )
     if not _accuse(state, sender, Kind.PROPOSAL, later.view, height, pair):
-        state.note("forged-proposal", sender=sender)
+        state.trace("forged-proposal", sender=sender)
 
 
 def view_changes(state: PbftState, change: ViewChange) -> None:
@@ -119,7 +119,7 @@ def two_new_views(state: PbftState, sender: NodeId, later: NewView) -> None:
     if digests[0] != digests[1]:
         pair = about_changes(digests[0], known.signature), about_changes(digests[1], later.signature)  # fmt: skip
         if not _accuse(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
-            state.note("forged-new-view", sender=sender, view=later.view)
+            state.trace("forged-new-view", sender=sender, view=later.view)
 
 
 def signers_of(state: PbftState, certificate: Certificate) -> None:

@@ -11,40 +11,43 @@ from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_check
 from tallystick.consensus.accountability.guard import Guard
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.api import (
     BlockMade,
+    BlockValidated,
     CaughtUp,
+    CensorshipDetected,
     Crypto,
     Effect,
     EngineStatus,
     EpochAhead,
     Event,
     HandOver,
-    Heard,
-    Judged,
+    MessageReceived,
     PeerDown,
     PeerUp,
     ReadIndex,
     Restored,
     Setup,
     Tick,
-    Unfair,
     WorkWaiting,
 )
 from tallystick.consensus.batching import Batching
 from tallystick.consensus.pbft import ordering, read_index, statements, view_change
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
-    AskBlock,
-    AskIndex,
+    BlockRequest,
+    BlockResponse,
     Decided,
     Disagree,
-    GiveBlock,
     NewView,
     Proposal,
-    ShowIndex,
-    Standing,
+    ReadIndexReply,
+    ReadIndexRequest,
+    StatusReport,
     ViewChange,
     Vote,
     epoch_of,
@@ -108,7 +111,7 @@ class Pbft:
         """Process one event and return the effects that the replica must perform, in order."""
         state = self._state
         state.out = []
-        if not self._hear(event, now_ms):
+        if not self._dispatch(event, now_ms):
             return state.out
         if not state.halted:
             if not isinstance(event, WorkWaiting):  # carries no vote or proposal
@@ -121,20 +124,20 @@ class Pbft:
         self.deadline_ms = self._next_tick_ms()
         return state.out
 
-    def _hear(self, event: Event, now_ms: int) -> bool:
+    def _dispatch(self, event: Event, now_ms: int) -> bool:
         """Dispatch an event to its handler. Return False if no follow-up work is needed, which is
         the case after most votes.
         """
         state = self._state
         match event:
-            case Heard(sender, message):
-                return self._hear_message(sender, message, now_ms)
+            case MessageReceived(sender, message):
+                return self._dispatch_message(sender, message, now_ms)
             case WorkWaiting(ready, outstanding, arrived):
                 state.batching.heard(ready, arrived, now_ms)
                 state.outstanding = outstanding
                 state.synchronizer.owes(outstanding > 0, now_ms)
-            case Judged():
-                ordering.on_judged(state, event)
+            case BlockValidated():
+                ordering.on_validated(state, event)
             case BlockMade():
                 ordering.on_block_made(state, event, now_ms)
             case CaughtUp(certificate):
@@ -156,9 +159,9 @@ class Pbft:
                 read_index.read(state, round_)
             case HandOver(to):
                 view_change.hand_over(state, to, now_ms)
-            case Unfair(view, bank):
+            case CensorshipDetected(view, bank):
                 if state.active and view == state.view and state.reaches_quorum:
-                    state.note("unfair", view=view, bank=bank)
+                    state.trace("unfair", view=view, bank=bank)
                     view_change.leave(state, View(view + 1), now_ms)
             case Tick():
                 pass
@@ -166,18 +169,18 @@ class Pbft:
                 assert_never(event)
         return True
 
-    def _hear_message(self, sender: NodeId, message: bytes, now_ms: int) -> bool:
+    def _dispatch_message(self, sender: NodeId, message: bytes, now_ms: int) -> bool:
         """Decode a validator's message and dispatch it to its handler. Return False if no follow-up
         work is needed.
         """
         state = self._state
         if sender not in state.setup.vote_keys:
-            state.note("stranger", sender=sender)
+            state.trace("stranger", sender=sender)
             return False
         try:
             said = MESSAGE.decode(message)
         except Refused as refused:
-            state.note("garbage", sender=sender, reason=refused.reason.code)
+            state.trace("garbage", sender=sender, reason=refused.reason.code)
             return False
         epoch = epoch_of(said)
         if epoch is not None and epoch != state.setup.epoch:
@@ -197,26 +200,26 @@ class Pbft:
                 news = certificate.commits and certificate.height > state.final_height
                 if news:
                     if not view_change.genuine_certificate(state, certificate):
-                        state.note("forged-certificate", sender=sender)
+                        state.trace("forged-certificate", sender=sender)
                         return False
                     ordering.on_commit_certificate(state, certificate, now_ms)
-            case Standing():
+            case StatusReport():
                 view_change.on_standing(state, sender, said, now_ms)
-            case AskBlock(link):
+            case BlockRequest(link):
                 block = state.blocks.get(link)
                 if block is not None:
-                    state.say(GiveBlock(block.data), sender)
-            case GiveBlock(data):
+                    state.send(BlockResponse(block.data), sender)
+            case BlockResponse(data):
                 self._take_block(data)
             case Disagree():
                 ordering.on_disagree(state, sender, said)
-            case AskIndex():
-                read_index.on_ask_index(state, sender, said)
-            case ShowIndex():
-                read_index.on_show_index(state, sender, said, now_ms)
-            case AskSigned():
+            case ReadIndexRequest():
+                read_index.on_read_index_request(state, sender, said)
+            case ReadIndexReply():
+                read_index.on_read_index_reply(state, sender, said, now_ms)
+            case SignedStatementsRequest():
                 statements.on_ask(state, sender, said, now_ms)
-            case ShowSigned():
+            case SignedStatementsReply():
                 if rollback_check.on_show(state, sender, said):
                     view_change.peers_were_asked(state, now_ms)
             case _:

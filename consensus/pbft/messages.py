@@ -8,7 +8,11 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned, shown_digest
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+    shown_digest,
+)
 from tallystick.consensus.fields import (
     Data,
     EpochField,
@@ -79,7 +83,7 @@ class Decided(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     certificate: Certificate
 
 
-class Standing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
+class StatusReport(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
     """An unsigned report of the sender's view and height. Validators that are ahead respond with
     what the sender is missing.
     """
@@ -90,13 +94,13 @@ class Standing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     height: HeightField
 
 
-class AskBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
+class BlockRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
     """Requests the contents of a certified block by its hash."""
 
     link: LinkField
 
 
-class GiveBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
+class BlockResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
     """The response to `BlockRequest`."""
 
     block: Data
@@ -115,7 +119,7 @@ class Disagree(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     signature: SignatureBytes
 
 
-class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
+class ReadIndexRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
     """Requests the receiver's highest certificate, so that a read at the sender reflects every
     final block.
     """
@@ -124,7 +128,7 @@ class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     round: RoundField
 
 
-class ShowIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
+class ReadIndexReply(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
     """The reply to `ReadIndexRequest`: the sender's prepared or commit certificate with the
     greatest height.
 
@@ -142,14 +146,14 @@ Message: TypeAlias = (
     | ViewChange
     | NewView
     | Decided
-    | Standing
-    | AskBlock
-    | GiveBlock
+    | StatusReport
+    | BlockRequest
+    | BlockResponse
     | Disagree
-    | AskIndex
-    | ShowIndex
-    | AskSigned
-    | ShowSigned
+    | ReadIndexRequest
+    | ReadIndexReply
+    | SignedStatementsRequest
+    | SignedStatementsReply
 )
 
 MESSAGE: Codec[Message] = Codec(Message, bytes_max=bounds.CONSENSUS_MESSAGE_BYTES_MAX)
@@ -164,7 +168,7 @@ def epoch_of(message: Message) -> Epoch | None:
             return message.epoch
         case Decided(certificate):
             return certificate.epoch
-        case AskBlock() | GiveBlock():
+        case BlockRequest() | BlockResponse():
             return None
         case _:
             return message.epoch

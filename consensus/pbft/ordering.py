@@ -18,16 +18,16 @@ from tallystick.consensus.api import (
     Behind,
     Block,
     BlockMade,
+    BlockValidated,
+    CacheBlock,
     Final,
-    HoldBlock,
-    Judge,
-    Judged,
-    Judgement,
-    KeepBlock,
     MakeBlock,
+    PersistBlock,
+    ValidateBlock,
+    ValidationResult,
 )
 from tallystick.consensus.pbft import accusing, statements
-from tallystick.consensus.pbft.messages import AskBlock, Decided, Disagree, Proposal, Vote
+from tallystick.consensus.pbft.messages import BlockRequest, Decided, Disagree, Proposal, Vote
 from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, VIEWS_AHEAD_MAX, PbftState
 from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.wire.faults import present
@@ -89,7 +89,7 @@ def _take_tip(state: PbftState, now_ms: int) -> bool:
     if tip is None or tip.height <= state.final_height:
         state.head = (state.final_height, state.final_link)
         if state.view > 0 and state.final_certificate is not None:
-            state.say(Decided(state.final_certificate))
+            state.send(Decided(state.final_certificate))
         return True
     block = state.blocks.get(tip.link)
     if block is None:
@@ -115,20 +115,20 @@ def on_block_made(state: PbftState, made: BlockMade, now_ms: int) -> None:
 def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
     """Sign and broadcast a proposal, if the double-sign guard allows it."""
     if not state.guard.may_propose(state.view, block.height, block.link):
-        state.note("guard-refused", kind="proposal", height=block.height)
+        state.trace("guard-refused", kind="proposal", height=block.height)
         state.may_lead = False
         return
     state.batching.last_proposal_ms = now_ms
     state.blocks[block.link] = block
     state.proposals[block.height] = block.link
-    state.out.append(KeepBlock(block))
-    state.keep_guard()
+    state.out.append(PersistBlock(block))
+    state.persist_guard()
     proposal = signed_proposal(state, block)
     if state.prepared_in == state.view:
-        state.say(proposal)  # no sync needed: after a restart we would not lead this view again
+        state.send(proposal)  # no sync needed: after a restart we would not lead this view again
     else:
-        state.promise(proposal)
-    state.note("propose", view=state.view, height=block.height, link=block.link)
+        state.send_after_sync(proposal)
+    state.trace("propose", view=state.view, height=block.height, link=block.link)
 
 
 def signed_proposal(state: PbftState, block: Block) -> Proposal:
@@ -159,17 +159,17 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
         return _stash(state, proposal)
     block = setup.describe(proposal.block)
     if block is None:
-        return state.note("bad-proposal", sender=sender)
+        return state.trace("bad-proposal", sender=sender)
     if not state.final_height <= block.height <= state.final_height + HEIGHTS_AHEAD_MAX:
         return None
     if view < state.view:
         # We have left that view, but the others may still finalize this block, so cache it.
-        state.out.append(HoldBlock(block))
+        state.out.append(CacheBlock(block))
         return None
     known = state.proposals.get(block.height)
     if known is not None:  # section 4.2: accept only one PRE-PREPARE per view and sequence number
         if known != block.link:
-            state.note("equivocation", sender=sender, height=block.height)
+            state.trace("equivocation", sender=sender, height=block.height)
             accusing.two_proposals(
                 state, sender, proposal, block.height, block.link, block.parent_link
             )
@@ -180,7 +180,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     if sender != setup.me and not state.crypto.verify(
         setup.vote_keys[sender], message, proposal.signature
     ):
-        return state.note("forged-proposal", sender=sender)
+        return state.trace("forged-proposal", sender=sender)
     state.proposals[block.height] = block.link
     state.proposal_signatures[block.height] = proposal.signature
     statements.proposed(state, sender, proposal, block)
@@ -198,7 +198,7 @@ def _stash(state: PbftState, proposal: Proposal) -> None:
 
 def advance(state: PbftState) -> None:
     """Request validation of the next block that we may vote for, if the leader has proposed it."""
-    if not state.active or state.judging is not None or not state.may_sign:
+    if not state.active or state.validating is not None or not state.may_sign:
         return None
     block = _next_block(state)
     if block is None or block.link in state.refused:
@@ -206,11 +206,11 @@ def advance(state: PbftState) -> None:
     if block.link == state.final_link:
         _prepare(state, block)  # already final here: vote again so that the others can finalize it
         if state.final_certificate is not None:
-            state.say(Decided(state.final_certificate))
+            state.send(Decided(state.final_certificate))
         return advance(state)  # the leader may already have proposed its child
-    state.judging = block.link
+    state.validating = block.link
     carried = state.tip is not None and state.tip.link == block.link
-    state.out.append(Judge(state.view, block, not carried, state.view - state.final_view))
+    state.out.append(ValidateBlock(state.view, block, not carried, state.view - state.final_view))
     return None
 
 
@@ -246,25 +246,25 @@ def _child_of(state: PbftState, height: Height, link: Link) -> Block | None:
     return child
 
 
-def on_judged(state: PbftState, judged: Judged) -> None:
+def on_validated(state: PbftState, validated: BlockValidated) -> None:
     """Vote PREPARE for a block that passed validation. If our execution result differs, report that
     to the other validators.
     """
-    if judged.view != state.view or judged.link != state.judging or not state.active:
+    if validated.view != state.view or validated.link != state.validating or not state.active:
         return
     if not state.may_sign:
         return
-    state.judging = None
-    block = state.blocks.get(judged.link)
+    state.validating = None
+    block = state.blocks.get(validated.link)
     if block is None:
         return
-    if judged.verdict is Judgement.AGREE:
+    if validated.verdict is ValidationResult.AGREE:
         _prepare(state, block)
         return
     state.refused.add(block.link)
-    state.note("refused", height=block.height, link=block.link, verdict=judged.verdict.value)
-    if judged.verdict is Judgement.DISAGREE:
-        _disagree(state, block, judged.own_link or Link(bytes(32)))
+    state.trace("refused", height=block.height, link=block.link, verdict=validated.verdict.value)
+    if validated.verdict is ValidationResult.DISAGREE:
+        _disagree(state, block, validated.own_link or Link(bytes(32)))
 
 
 def _prepare(state: PbftState, block: Block) -> None:
@@ -273,21 +273,21 @@ def _prepare(state: PbftState, block: Block) -> None:
         state.view, block.height, block.link, block.parent_link, state.final_link
     ):
         state.refused.add(block.link)
-        return state.note("guard-refused", kind="prepare", height=block.height)
+        return state.trace("guard-refused", kind="prepare", height=block.height)
     state.last = (block.height, block.link)
     state.own_prepares[block.height] = block.link
-    state.out.append(KeepBlock(block))
+    state.out.append(PersistBlock(block))
     _vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
     return None
 
 
 def _vote(state: PbftState, phase: Phase, height: Height, link: Link, parent_link: Link) -> None:
     """Sign a vote and send it once the double-sign guard's record is durable."""
-    state.keep_guard()
+    state.persist_guard()
     signature = state.sign(state.vote_bytes(phase, state.view, height, link, parent_link))
     epoch = state.setup.epoch
-    state.promise(Vote(phase, epoch, state.view, height, link, parent_link, signature))
-    state.note(phase.name.lower(), view=state.view, height=height, link=link)
+    state.send_after_sync(Vote(phase, epoch, state.view, height, link, parent_link, signature))
+    state.trace(phase.name.lower(), view=state.view, height=height, link=link)
 
 
 def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
@@ -311,7 +311,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     ballots = state.ballots.setdefault((view, height, phase), {})
     earlier = ballots.setdefault(sender, vote)
     if earlier.link != vote.link:
-        state.note("double-vote", sender=sender, height=height)
+        state.trace("double-vote", sender=sender, height=height)
         accusing.two_votes(state, sender, earlier, vote)
     if len(ballots) < state.quorum:
         return False
@@ -355,8 +355,8 @@ def _on_prepared(state: PbftState, certificate: Certificate) -> None:
     state.prepared.add(certificate.height)
     state.raise_high(certificate)
     if not state.guard.may_commit(state.view, certificate.height, certificate.link):
-        return state.note("guard-refused", kind="commit", height=certificate.height)
-    state.keep()
+        return state.trace("guard-refused", kind="commit", height=certificate.height)
+    state.persist()
     _vote(state, Phase.COMMIT, certificate.height, certificate.link, certificate.parent_link)
     return None
 
@@ -389,13 +389,13 @@ def became_final(state: PbftState, certificate: Certificate, now_ms: int) -> Non
     state.final_height, state.final_link = certificate.height, certificate.link
     state.final_certificate = certificate
     state.raise_high(certificate)
-    state.keep()
+    state.persist()
     state.forget_below(certificate.height)
-    judged = state.blocks.get(state.judging) if state.judging is not None else None
-    if judged is None or judged.height <= certificate.height:
-        state.judging = None  # finalized without our vote, so no validation result will arrive
+    validated = state.blocks.get(state.validating) if state.validating is not None else None
+    if validated is None or validated.height <= certificate.height:
+        state.validating = None  # finalized without our vote, so no validation result will arrive
     state.synchronizer.progress(now_ms, state.outstanding > 0)
-    state.note("final", view=certificate.view, height=certificate.height, link=certificate.link)
+    state.trace("final", view=certificate.view, height=certificate.height, link=certificate.link)
 
 
 # -- Execution mismatches --------------------------------------------------------------------------
@@ -408,7 +408,9 @@ def _disagree(state: PbftState, block: Block, own: Link) -> None:
         setup.chain, setup.lane, setup.epoch, state.view, block.height, block.link, own
     )
     signature = state.sign(message)
-    state.promise(Disagree(setup.epoch, state.view, block.height, block.link, own, signature))
+    state.send_after_sync(
+        Disagree(setup.epoch, state.view, block.height, block.link, own, signature)
+    )
 
 
 def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
@@ -425,7 +427,7 @@ def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
         setup.chain, setup.lane, setup.epoch, said.view, said.height, said.proposed, said.own
     )
     if not state.crypto.verify(setup.vote_keys[sender], message, said.signature):
-        return state.note("forged-disagreement", sender=sender)
+        return state.trace("forged-disagreement", sender=sender)
     if said.proposed not in state.disagreements and len(state.disagreements) >= HEIGHTS_AHEAD_MAX:
         return None
     voices = state.disagreements.setdefault(said.proposed, set())
@@ -449,4 +451,4 @@ def ask_for_tip(state: PbftState) -> None:
     if tip is None or not state.leads or state.head is not None:
         return
     if tip.height > state.final_height and tip.link not in state.blocks:
-        state.say(AskBlock(tip.link))
+        state.send(BlockRequest(tip.link))

@@ -11,7 +11,7 @@ certificate, and another block may still replace that one.
 """
 
 from tallystick.consensus.api import IndexKnown
-from tallystick.consensus.pbft.messages import AskIndex, ShowIndex
+from tallystick.consensus.pbft.messages import ReadIndexReply, ReadIndexRequest
 from tallystick.consensus.pbft.ordering import on_commit_certificate
 from tallystick.consensus.pbft.state import PbftState
 from tallystick.consensus.pbft.view_change import genuine_certificate
@@ -33,16 +33,16 @@ def read(state: PbftState, round_: int) -> None:
     state.reads[round_] = {state.setup.me: max(own, state.final_height)}
     while len(state.reads) > ROUNDS_MAX:
         del state.reads[min(state.reads)]
-    state.say(AskIndex(state.setup.epoch, round_))
+    state.send(ReadIndexRequest(state.setup.epoch, round_))
     _confirm(state, round_)
 
 
-def on_ask_index(state: PbftState, sender: NodeId, ask: AskIndex) -> None:
+def on_read_index_request(state: PbftState, sender: NodeId, ask: ReadIndexRequest) -> None:
     """Reply to a read index request with our highest certificate. No sync is needed, because its
     signers have already persisted their votes.
     """
     if ask.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
-        state.say(ShowIndex(state.setup.epoch, ask.round, highest(state)), sender)
+        state.send(ReadIndexReply(state.setup.epoch, ask.round, highest(state)), sender)
 
 
 def highest(state: PbftState) -> Certificate | None:
@@ -56,7 +56,9 @@ def highest(state: PbftState) -> Certificate | None:
     )
 
 
-def on_show_index(state: PbftState, sender: NodeId, shown: ShowIndex, now_ms: int) -> None:
+def on_read_index_reply(
+    state: PbftState, sender: NodeId, shown: ReadIndexReply, now_ms: int
+) -> None:
     """Count a reply to a read index request.
 
     The certificate is verified only if it is higher than what we know, and only once per validator
@@ -72,7 +74,7 @@ def on_show_index(state: PbftState, sender: NodeId, shown: ShowIndex, now_ms: in
         decides = certificate.commits and height > state.final_height
         tells_us = decides or height > answers[state.setup.me]
         if tells_us and not genuine_certificate(state, certificate):
-            return state.note("forged-certificate", sender=sender)
+            return state.trace("forged-certificate", sender=sender)
         if decides:
             on_commit_certificate(state, certificate, now_ms)
     answers[sender] = height

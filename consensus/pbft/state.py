@@ -12,7 +12,16 @@ from msgspec import Struct
 from tallystick.consensus.accountability.evidence import Convictions
 from tallystick.consensus.accountability.guard import Guard
 from tallystick.consensus.accountability.rollback_check import Asking, Statement
-from tallystick.consensus.api import Block, Crypto, Effect, KeepGuard, KeepRecord, Note, Say, Setup
+from tallystick.consensus.api import (
+    Block,
+    Crypto,
+    Effect,
+    PersistGuard,
+    PersistRecord,
+    SendMessage,
+    Setup,
+    Trace,
+)
 from tallystick.consensus.batching import Batching
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
@@ -130,7 +139,7 @@ class PbftState:
     """Leader only: our latest proposal in this view, at or above `last`."""
     making: Link | None = None
     """Leader only: the parent of the block that the replica is building."""
-    judging: Link | None = None
+    validating: Link | None = None
     """The block that the replica is validating, one of `proposals`."""
     refused: set[Link] = field(default_factory=set)
     """Proposals in this view that we will not vote for."""
@@ -270,28 +279,30 @@ class PbftState:
         )
         return self.crypto.sign(message)
 
-    def say(self, message: Message, to: NodeId | None = None) -> None:
+    def send(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message immediately. The message must not depend on state that is not durable
         yet.
         """
-        self.out.append(Say(MESSAGE.encode(message), to))
+        self.out.append(SendMessage(MESSAGE.encode(message), to))
 
-    def promise(self, message: Message, to: NodeId | None = None) -> None:
+    def send_after_sync(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message once all earlier writes are durable, and also deliver it to this engine.
 
         Use this for retransmissions too, because the record behind the original message may not be
         durable yet.
         """
-        self.out.append(Say(MESSAGE.encode(message), to, promise=True))
+        self.out.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
 
-    def note(self, name: str, **facts: object) -> None:
-        self.out.append(Note(name, facts))
+    def trace(self, name: str, **facts: object) -> None:
+        self.out.append(Trace(name, facts))
 
-    def keep(self) -> None:
-        self.out.append(KeepRecord(RECORD.encode(EngineRecord(self.view, self.high, self.change))))
+    def persist(self) -> None:
+        self.out.append(
+            PersistRecord(RECORD.encode(EngineRecord(self.view, self.high, self.change)))
+        )
 
-    def keep_guard(self) -> None:
-        self.out.append(KeepGuard(self.guard.record()))
+    def persist_guard(self) -> None:
+        self.out.append(PersistGuard(self.guard.record()))
 
     # -- Votes -------------------------------------------------------------------------------------
 
@@ -354,7 +365,7 @@ class PbftState:
         if sender == self.setup.me or said in self.genuine:
             return True
         if not self.crypto.verify(self.setup.vote_keys[sender], message, signature):
-            self.note("forged-vote", sender=sender)
+            self.trace("forged-vote", sender=sender)
             return False
         self.genuine.add(said)
         return True
@@ -367,7 +378,7 @@ class PbftState:
         """
         self.view, self.leader, self.active = view, self.leader_of(view), active
         self.tip = self.head = None
-        self.making = self.judging = None
+        self.making = self.validating = None
         self.proposals.clear()
         self.proposal_signatures.clear()
         self.own_prepares.clear()

@@ -8,7 +8,7 @@ restart, only the statements in our certificates and our NEW-VIEW message remain
 
 from tallystick.consensus.accountability import rollback_check
 from tallystick.consensus.accountability.rollback_check import (
-    AskSigned,
+    SignedStatementsRequest,
     Statement,
     is_genuine,
     kind_of,
@@ -26,7 +26,7 @@ NO_HEIGHT = Height(0)
 # -- Replying --------------------------------------------------------------------------------------
 
 
-def on_ask(state: PbftState, sender: NodeId, asked: AskSigned, now_ms: int) -> None:
+def on_ask(state: PbftState, sender: NodeId, asked: SignedStatementsRequest, now_ms: int) -> None:
     """Reply to a validator's rollback check with the statements that we have seen from its key."""
     if sender != state.setup.me and state.may_check(sender, now_ms):
         rollback_check.answer(state, sender, asked, held(state, sender))

@@ -17,7 +17,7 @@ from tallystick.consensus.pbft import accusing, statements
 from tallystick.consensus.pbft.messages import (
     Decided,
     NewView,
-    Standing,
+    StatusReport,
     ViewChange,
     Vote,
     certificate_digest,
@@ -58,16 +58,16 @@ def leave(state: PbftState, view: View, now_ms: int) -> None:
         return None
     statement = certificate_digest(state.high)
     if not state.guard.may_change_view(view, statement):
-        return state.note("guard-refused", kind="view-change", view=view)
+        return state.trace("guard-refused", kind="view-change", view=view)
     state.begin_view(view, active=False)
     state.new_view = None
     state.change = signed_change(state, view, state.high)
-    state.keep()
-    state.keep_guard()
-    state.promise(state.change)
+    state.persist()
+    state.persist_guard()
+    state.send_after_sync(state.change)
     state.out.append(ViewEntered(view))
     state.synchronizer.left(now_ms)
-    state.note("view-change", view=view, tip=state.high.rank if state.high is not None else None)
+    state.trace("view-change", view=view, tip=state.high.rank if state.high is not None else None)
     return None
 
 
@@ -79,10 +79,10 @@ def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
     """
     following = View(state.view + 1)
     if not state.may_sign or not state.active or state.leader != state.setup.me:
-        return state.note("transfer-refused", why="we do not lead", to=to)
+        return state.trace("transfer-refused", why="we do not lead", to=to)
     if to not in (None, state.leader_of(following)):
-        return state.note("transfer-refused", why="another member's turn", to=to)
-    state.note("transfer", view=state.view, to=state.leader_of(following))
+        return state.trace("transfer-refused", why="another member's turn", to=to)
+    state.trace("transfer", view=state.view, to=state.leader_of(following))
     return leave(state, following, now_ms)
 
 
@@ -115,7 +115,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         return None
     if change.view == state.view and state.active:
         if state.new_view is not None and state.may_help(sender, now_ms):
-            state.promise(state.new_view, to=sender)
+            state.send_after_sync(state.new_view, to=sender)
         return None
     known = state.changes.get(sender)
     if known is not None and known.view >= change.view:
@@ -126,7 +126,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         if not state.may_check(sender, now_ms):
             return None
         if not _genuine(state, change):
-            return state.note("forged-view-change", sender=sender)
+            return state.trace("forged-view-change", sender=sender)
     state.changes[sender] = change
     _follow_its_leader(state, change, now_ms)
     _follow(state, now_ms)
@@ -215,11 +215,11 @@ def _open(state: PbftState, now_ms: int) -> None:
     chosen = tuple(sorted(changes, key=lambda change: change.signer))
     digest = changes_digest(chosen)
     if not state.guard.may_open_view(state.view, digest):
-        return state.note("guard-refused", kind="new-view", view=state.view)
+        return state.trace("guard-refused", kind="new-view", view=state.view)
     setup = state.setup
     message = new_view_message(setup.chain, setup.lane, setup.epoch, state.view, digest)
     new_view = NewView(setup.epoch, state.view, chosen, state.sign(message))
-    state.promise(new_view)
+    state.send_after_sync(new_view)
     enter(state, new_view, now_ms)
     return None
 
@@ -239,7 +239,7 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
             accusing.two_new_views(state, sender, new_view)
         return None
     if sender != state.setup.me and not _justified(state, new_view):
-        return state.note("forged-new-view", sender=sender, view=view)
+        return state.trace("forged-new-view", sender=sender, view=view)
     enter(state, new_view, now_ms)
     return None
 
@@ -281,11 +281,11 @@ def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
     state.changes = {
         sender: change for sender, change in state.changes.items() if change.view > view
     }
-    state.keep()
-    state.keep_guard()
+    state.persist()
+    state.persist_guard()
     state.out.append(ViewEntered(view))
     state.synchronizer.entered(now_ms)
-    state.note("new-view", view=view, tip=tip.rank if tip is not None else None)
+    state.trace("new-view", view=view, tip=tip.rank if tip is not None else None)
     if tip is not None and tip.commits and tip.height > state.final_height:
         on_commit_certificate(state, tip, now_ms)
         if tip.height > state.final_height:
@@ -315,25 +315,25 @@ def tell_standing(state: PbftState, to: NodeId | None = None) -> None:
     During a view change, also resend our VIEW-CHANGE message.
     """
     setup = state.setup
-    state.say(Standing(setup.epoch, state.view, state.active, state.final_height), to)
+    state.send(StatusReport(setup.epoch, state.view, state.active, state.final_height), to)
     if not state.active and state.change is not None:
-        state.promise(state.change, to)
+        state.send_after_sync(state.change, to)
     ask_for_tip(state)
 
 
-def on_standing(state: PbftState, sender: NodeId, standing: Standing, now_ms: int) -> None:
+def on_standing(state: PbftState, sender: NodeId, standing: StatusReport, now_ms: int) -> None:
     """If the sender of a status report is behind us, send what it is missing: a certificate, the
     NEW-VIEW message or our votes.
     """
     if standing.epoch != state.setup.epoch or not state.may_help(sender, now_ms):
         return
     if standing.height < state.final_height and state.final_certificate is not None:
-        state.say(Decided(state.final_certificate), to=sender)
+        state.send(Decided(state.final_certificate), to=sender)
     if (standing.view, standing.active) < (state.view, state.active):
         if state.active and state.new_view is not None:
-            state.promise(state.new_view, to=sender)
+            state.send_after_sync(state.new_view, to=sender)
         elif not state.active and state.change is not None:
-            state.promise(state.change, to=sender)
+            state.send_after_sync(state.change, to=sender)
     if state.active and (standing.view, standing.active) <= (state.view, state.active):
         _repeat(state, sender)
 
@@ -345,8 +345,8 @@ def _repeat(state: PbftState, to: NodeId) -> None:
         for height in sorted(state.proposals):
             block = state.blocks.get(state.proposals[height])
             if block is not None:
-                state.promise(signed_proposal(state, block), to)
+                state.send_after_sync(signed_proposal(state, block), to)
     for (view, height, _), ballots in sorted(state.ballots.items()):
         own: Vote | None = ballots.get(me)
         if own is not None and view == state.view and height >= state.final_height:
-            state.promise(own, to)
+            state.send_after_sync(own, to)

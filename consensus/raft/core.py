@@ -13,25 +13,28 @@ from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_check
 from tallystick.consensus.accountability.guard import Guard
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.api import (
     BlockMade,
+    BlockValidated,
     CaughtUp,
+    CensorshipDetected,
     Crypto,
     Effect,
     EngineStatus,
     EpochAhead,
     Event,
     HandOver,
-    Heard,
-    Judged,
+    MessageReceived,
     PeerDown,
     PeerUp,
     ReadIndex,
     Restored,
     Setup,
     Tick,
-    Unfair,
     WorkWaiting,
 )
 from tallystick.consensus.batching import Batching
@@ -47,17 +50,17 @@ from tallystick.consensus.raft.membership import Configuration
 from tallystick.consensus.raft.messages import (
     MESSAGE,
     TERMS_AHEAD_MAX,
-    Acked,
-    Append,
-    AskIndex,
-    AskVote,
+    AppendAck,
+    AppendEntries,
+    AppendReject,
     Countersignature,
     Decided,
     Declined,
-    GiveIndex,
-    GiveVote,
-    Nack,
-    StandNow,
+    ReadIndexReply,
+    ReadIndexRequest,
+    RequestVote,
+    RequestVoteReply,
+    TimeoutNow,
     epoch_of,
 )
 from tallystick.consensus.raft.stalls import waiting_of
@@ -66,12 +69,12 @@ from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.ids import NodeId
 
-_ASKS_PROMISES = (Append, AskVote, StandNow)
+_NEEDS_DURABLE_REPLY = (AppendEntries, RequestVote, TimeoutNow)
 """Messages whose replies depend on durable state, and which are therefore deferred until the
 rollback check completes. Only the latest is kept; the senders retransmit the others.
 """
 
-_WITHOUT_TERM = (Decided, GiveIndex, AskSigned, ShowSigned)
+_WITHOUT_TERM = (Decided, ReadIndexReply, SignedStatementsRequest, SignedStatementsReply)
 """Messages that carry no term."""
 
 
@@ -133,7 +136,7 @@ class Raft:
         state = self._state
         state.out = []
         if not state.halted:
-            self._hear(event, now_ms)
+            self._dispatch(event, now_ms)
             self._settle(now_ms)
             if isinstance(event, Tick):
                 self._time(now_ms)
@@ -154,13 +157,13 @@ class Raft:
         replication.propose(state, now_ms)
         replication.replicate(state, now_ms)
 
-    def _hear(self, event: Event, now_ms: int) -> None:
+    def _dispatch(self, event: Event, now_ms: int) -> None:
         state = self._state
         match event:
-            case Heard(sender, message):
-                self._hear_message(sender, message, now_ms)
-            case Judged():
-                following.on_judged(state, event)
+            case MessageReceived(sender, message):
+                self._dispatch_message(sender, message, now_ms)
+            case BlockValidated():
+                following.on_validated(state, event)
             case BlockMade():
                 replication.on_block_made(state, event, now_ms)
             case WorkWaiting(ready, _, arrived):
@@ -182,64 +185,64 @@ class Raft:
                 operations.read(state, round_, now_ms)
             case HandOver(to):
                 operations.transfer(state, to, now_ms)
-            case Unfair(term, _, cannot=True):
+            case CensorshipDetected(term, _, cannot=True):
                 operations.take_over(state, term, now_ms)
-            case Unfair() | Tick():
+            case CensorshipDetected() | Tick():
                 pass  # Raft assumes crash faults only, so leaders do not censor
             case _:
                 assert_never(event)
 
-    def _hear_message(self, sender: NodeId, message: bytes, now_ms: int) -> None:
+    def _dispatch_message(self, sender: NodeId, message: bytes, now_ms: int) -> None:
         state = self._state
         if sender not in state.setup.vote_keys:
-            return state.note("stranger", sender=sender)
+            return state.trace("stranger", sender=sender)
         try:
             said = MESSAGE.decode(message)
         except Refused as refused:
-            return state.note("garbage", sender=sender, reason=refused.reason.code)
+            return state.trace("garbage", sender=sender, reason=refused.reason.code)
         epoch = epoch_of(said)
         if epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
                 state.out.append(EpochAhead(sender))
             return None
-        if not state.may_promise and isinstance(said, _ASKS_PROMISES):
-            state.put_off = Heard(sender, message)
+        if not state.may_vote and isinstance(said, _NEEDS_DURABLE_REPLY):
+            state.put_off = MessageReceived(sender, message)
             if state.lacks is not None:
                 state.out.append(EpochAhead(sender))  # it may have the blocks that we are missing
             return None
         term = 0 if isinstance(said, _WITHOUT_TERM) else said.term
         if term > state.term + TERMS_AHEAD_MAX:
-            return state.note("garbage", sender=sender, reason=f"term {term} is out of reach")
+            return state.trace("garbage", sender=sender, reason=f"term {term} is out of reach")
         match said:
-            case Append():
-                following.on_append(state, sender, said, now_ms)
-            case Acked():
-                replication.on_acked(state, sender, said, now_ms)
+            case AppendEntries():
+                following.on_append_entries(state, sender, said, now_ms)
+            case AppendAck():
+                replication.on_append_ack(state, sender, said, now_ms)
             case Countersignature():
                 countersigning.on_countersignature(state, sender, said)
-            case Nack():
-                replication.on_nack(state, sender, said, now_ms)
+            case AppendReject():
+                replication.on_append_reject(state, sender, said, now_ms)
             case Declined():
                 replication.on_declined(state, sender, said, now_ms)
-            case AskVote():
-                elections.on_ask_vote(state, sender, said, now_ms)
-            case GiveVote():
-                elections.on_give_vote(state, sender, said, now_ms)
+            case RequestVote():
+                elections.on_request_vote(state, sender, said, now_ms)
+            case RequestVoteReply():
+                elections.on_request_vote_reply(state, sender, said, now_ms)
             case Decided(certificate):
                 news = certificate.height > max(state.final_height, state.behind)
                 if news and countersigning.genuine_certificate(state, certificate):
                     countersigning.on_certificate(state, certificate, now_ms)
-            case StandNow():
-                operations.on_stand_now(state, sender, said, now_ms)
-            case AskIndex():
-                operations.on_ask_index(state, sender, said, now_ms)
-            case GiveIndex():
-                operations.on_give_index(state, said)
-            case AskSigned():
-                countersigning.on_ask_signed(state, sender, said)
-            case ShowSigned():
+            case TimeoutNow():
+                operations.on_timeout_now(state, sender, said, now_ms)
+            case ReadIndexRequest():
+                operations.on_read_index_request(state, sender, said, now_ms)
+            case ReadIndexReply():
+                operations.on_read_index_reply(state, said)
+            case SignedStatementsRequest():
+                countersigning.on_statements_request(state, sender, said)
+            case SignedStatementsReply():
                 if rollback_check.on_show(state, sender, said):
-                    self._hear_put_off(now_ms)
+                    self._dispatch_deferred(now_ms)
             case _:
                 assert_never(said)
         return None
@@ -248,7 +251,7 @@ class Raft:
         """Restart the log after the final blocks that the replica has fetched."""
         state, certificate = self._state, event.certificate
         if certificate.view > state.term:
-            elections.adopt(state, certificate.view, now_ms)
+            elections.advance_term(state, certificate.view, now_ms)
         elif state.leads and state.log.link_at(certificate.height) != certificate.link:
             elections.step_down(state, "our log is not the certified one", now_ms)
         countersigning.became_final(state, certificate, now_ms)
@@ -265,15 +268,15 @@ class Raft:
             height, link = certificate.height, certificate.link
             now = replace(found, final=certificate, final_height=height, final_link=link)
             state.log, state.lacks = log_of(now, record), None
-            self._hear_put_off(now_ms)
+            self._dispatch_deferred(now_ms)
 
-    def _hear_put_off(self, now_ms: int) -> None:
+    def _dispatch_deferred(self, now_ms: int) -> None:
         """Process the message that was deferred while we could not vote or acknowledge. It is
         deferred again if we still cannot.
         """
         heard, self._state.put_off = self._state.put_off, None
         if heard is not None:
-            self._hear_message(heard.sender, heard.message, now_ms)
+            self._dispatch_message(heard.sender, heard.message, now_ms)
 
     def _peer_up(self, peer: NodeId, now_ms: int) -> None:
         state = self._state

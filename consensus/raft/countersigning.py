@@ -11,7 +11,11 @@ The highest countersignature from each other validator is kept to answer rollbac
 """
 
 from tallystick.consensus.accountability import rollback_check
-from tallystick.consensus.accountability.rollback_check import AskSigned, Statement, voted_in
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsRequest,
+    Statement,
+    voted_in,
+)
 from tallystick.consensus.api import Behind, Final
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import Countersignature
@@ -58,23 +62,23 @@ def _countersign(state: RaftState, entry: Entry) -> None:
     """
     block = entry.block
     if not state.guard.may_commit(entry.term, block.height, block.link):
-        return state.note("guard-refused", kind="countersign", height=block.height)
+        return state.trace("guard-refused", kind="countersign", height=block.height)
     message = _signed_bytes(state, entry.term, block.height, block.link, block.parent_link)
     signature = state.crypto.sign(message)
     vote = Countersignature(
         state.setup.epoch, entry.term, block.height, block.link, block.parent_link, signature
     )
     state.signed[block.height] = vote
-    state.keep_guard = True
-    state.promise(vote)
-    state.note("countersign", term=entry.term, height=block.height, link=block.link)
+    state.must_persist_guard = True
+    state.send_after_sync(vote)
+    state.trace("countersign", term=entry.term, height=block.height, link=block.link)
     return None
 
 
 def repeat(state: RaftState) -> None:
     """Retransmit our countersignatures for non-final blocks, in case they were lost."""
     for height in sorted(state.signed):
-        state.promise(state.signed[height])
+        state.send_after_sync(state.signed[height])
 
 
 def _signed_bytes(
@@ -103,7 +107,7 @@ def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature
         return
     earlier = state.ballots.setdefault(box, {}).setdefault(sender, vote)
     if earlier.link != vote.link:
-        state.note("double-vote", sender=sender, height=vote.height)
+        state.trace("double-vote", sender=sender, height=vote.height)
 
 
 def count(state: RaftState, now_ms: int) -> None:
@@ -136,7 +140,7 @@ def _certificate(state: RaftState, term: View, height: Height) -> Certificate | 
         chosen: dict[NodeId, CertVote] = {}
         for sender, vote in agreeing.items():
             if not _genuine(state, sender, message, vote.signature):
-                state.note("forged-vote", sender=sender)
+                state.trace("forged-vote", sender=sender)
                 del ballots[sender]
                 continue
             chosen[sender] = CertVote(sender, vote.signature)
@@ -176,7 +180,7 @@ def genuine_certificate(state: RaftState, certificate: Certificate) -> bool:
 # -- Rollback check --------------------------------------------------------------------------------
 
 
-def on_ask_signed(state: RaftState, sender: NodeId, asked: AskSigned) -> None:
+def on_statements_request(state: RaftState, sender: NodeId, asked: SignedStatementsRequest) -> None:
     """Reply to a validator's rollback check with the highest countersignature that we have seen
     from its key.
     """
@@ -232,12 +236,12 @@ def became_final(state: RaftState, certificate: Certificate, now_ms: int) -> Non
     state.commit = max(state.commit, height)
     state.verified = max(state.verified, state.commit)
     state.log.compact_to(height - KEPT_BELOW_FINAL)
-    state.keep = True
+    state.must_persist = True
     _forget(state, height)
     state.guard.forget_below(height)
     state.clock.progress()
     state.owed_since_ms = state.last_final_ms = now_ms
-    state.note("final", term=certificate.view, height=height, link=certificate.link)
+    state.trace("final", term=certificate.view, height=height, link=certificate.link)
 
 
 def _forget(state: RaftState, height: Height) -> None:
@@ -253,5 +257,5 @@ def _forget(state: RaftState, height: Height) -> None:
     in_log = {entry.block.link for entry in state.log.entries if entry.block.height > height}
     state.executed &= in_log
     wanted = in_log | {entry.block.link for entry in ahead}
-    if state.judging is not None and state.judging[0] not in wanted:
-        state.judging = None  # finalized without us, so no validation result will arrive
+    if state.validating is not None and state.validating[0] not in wanted:
+        state.validating = None  # finalized without us, so no validation result will arrive

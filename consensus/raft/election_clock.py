@@ -90,7 +90,7 @@ class ElectionClock:
         self._heard_ms = None
         self.deadline_ms = min(self.deadline_ms, now_ms + self._wait_ms // 3)
 
-    def is_loyal(self, now_ms: int) -> bool:
+    def sticks_to_leader(self, now_ms: int) -> bool:
         """Return True if we heard from a leader recently and must therefore ignore vote requests
         (leader stickiness).
         """

@@ -12,7 +12,7 @@ Timeouts are in `consensus.raft.election_clock`, and the leader's duties are in
 """
 
 from tallystick.consensus.api import EpochAhead, ViewEntered
-from tallystick.consensus.raft.messages import Acked, AskVote, Decided, GiveVote
+from tallystick.consensus.raft.messages import AppendAck, Decided, RequestVote, RequestVoteReply
 from tallystick.consensus.raft.quorums import Tally
 from tallystick.consensus.raft.state import Progress, RaftState, Role
 from tallystick.network.wire.digest import Tag
@@ -31,15 +31,15 @@ def vote_statement(candidate: NodeId) -> bytes:
 # -- Terms -----------------------------------------------------------------------------------------
 
 
-def adopt(state: RaftState, term: View, now_ms: int) -> None:
+def advance_term(state: RaftState, term: View, now_ms: int) -> None:
     """Advance to a later term and become a follower."""
     state.term, state.voted_for = term, None
     state.guard.join(term)
-    state.keep = state.keep_guard = True
-    retire(state, now_ms)
+    state.must_persist = state.must_persist_guard = True
+    become_follower(state, now_ms)
 
 
-def retire(state: RaftState, now_ms: int) -> None:
+def become_follower(state: RaftState, now_ms: int) -> None:
     """Become a follower with no known leader, and discard the state associated with the previous
     leader.
     """
@@ -51,21 +51,21 @@ def retire(state: RaftState, now_ms: int) -> None:
     state.decliners.clear()
     state.progress.clear()
     state.reads.clear()
-    state.judging = state.making = state.transfer_to = None
+    state.validating = state.making = state.transfer_to = None
     state.opened = False
     state.verified, state.leader_commit = state.commit, 0
     state.clock.forget_leader()
     state.clock.restart(now_ms)
     if was_leader:
-        state.note("stepped-down", term=state.term)
+        state.trace("stepped-down", term=state.term)
 
 
 def step_down(state: RaftState, why: str, now_ms: int) -> None:
     """Step down as leader without changing term, and let other validators campaign first."""
-    state.note("gives-up", term=state.term, why=why)
+    state.trace("gives-up", term=state.term, why=why)
     state.clock.failed += 1
     state.clock.barred_until_ms = now_ms + 2 * state.clock.span_ms
-    retire(state, now_ms)
+    become_follower(state, now_ms)
 
 
 # -- Campaigning -----------------------------------------------------------------------------------
@@ -77,14 +77,14 @@ def campaign(state: RaftState, now_ms: int) -> None:
     """
     state.clock.restart(now_ms)
     _ask_around(state)
-    if state.barred(now_ms) or not state.may_stand:
+    if state.barred(now_ms) or not state.may_campaign:
         return
     state.clock.failed += 1
     state.clock.retry(now_ms)
-    state.role = Role.TRIAL
+    state.role = Role.PRE_CANDIDATE
     state.votes = {state.me: True}
-    state.say(_ask(state, View(state.term + 1), trial=True))
-    state.note("pre-vote", term=state.term + 1)
+    state.send(_ask(state, View(state.term + 1), pre_vote=True))
+    state.trace("pre-vote", term=state.term + 1)
     _count(state, now_ms)
 
 
@@ -96,31 +96,31 @@ def _ask_around(state: RaftState) -> None:
     """
     peers = sorted(state.connected & set(state.setup.vote_keys))
     unheard = set(state.votes) <= {state.me}
-    if peers and unheard and (state.clock.failed or not state.may_stand):
+    if peers and unheard and (state.clock.failed or not state.may_campaign):
         state.asked_around += 1
         state.out.append(EpochAhead(peers[state.asked_around % len(peers)]))
 
 
-def stand(state: RaftState, now_ms: int, transfer: bool = False) -> None:
+def become_candidate(state: RaftState, now_ms: int, transfer: bool = False) -> None:
     """Start an election in the next term. Like any other vote, our own counts only once it is
     durable.
     """
     term = View(state.term + 1)
     if not state.guard.may_change_view(term, vote_statement(state.me)):
-        state.note("guard-refused", kind="vote", term=term)
+        state.trace("guard-refused", kind="vote", term=term)
         return
-    adopt(state, term, now_ms)
+    advance_term(state, term, now_ms)
     state.role, state.voted_for = Role.CANDIDATE, state.me
-    state.promise(_ask(state, term, trial=False, transfer=transfer))
-    state.note("candidate", term=term)
+    state.send_after_sync(_ask(state, term, pre_vote=False, transfer=transfer))
+    state.trace("candidate", term=term)
 
 
-def _ask(state: RaftState, term: View, trial: bool, transfer: bool = False) -> AskVote:
+def _ask(state: RaftState, term: View, pre_vote: bool, transfer: bool = False) -> RequestVote:
     log = state.log
-    return AskVote(
+    return RequestVote(
         state.setup.epoch,
         term,
-        trial,
+        pre_vote,
         log.last_term,
         log.last_height,
         state.final_height,
@@ -131,42 +131,42 @@ def _ask(state: RaftState, term: View, trial: bool, transfer: bool = False) -> A
 # -- Voting ----------------------------------------------------------------------------------------
 
 
-def on_ask_vote(state: RaftState, sender: NodeId, ask: AskVote, now_ms: int) -> None:
+def on_request_vote(state: RaftState, sender: NodeId, ask: RequestVote, now_ms: int) -> None:
     """Handle a `RequestVote` message. The request is ignored while we hear from a leader, unless it
     is part of a leadership transfer.
     """
     if ask.epoch != state.setup.epoch:
         return
     if sender == state.me:
-        if not ask.trial and ask.term == state.term and state.role is Role.CANDIDATE:
+        if not ask.pre_vote and ask.term == state.term and state.role is Role.CANDIDATE:
             state.votes[state.me] = True
             _count(state, now_ms)
         return
     if ask.final_height < state.final_height and state.final_certificate is not None:
-        state.say(Decided(state.final_certificate), sender)
-    if not ask.transfer and (state.leads or state.clock.is_loyal(now_ms)):
+        state.send(Decided(state.final_certificate), sender)
+    if not ask.transfer and (state.leads or state.clock.sticks_to_leader(now_ms)):
         # Leader stickiness (section 4.2.3): do not reply. A candidate that has merely lost contact
         # with the leader must not end the leader's term.
-        state.note("loyal", sender=sender, term=ask.term)
+        state.trace("loyal", sender=sender, term=ask.term)
         return
-    if ask.trial:
+    if ask.pre_vote:
         granted = ask.term > state.term and _may_lead(state, ask)
         term = ask.term if granted else state.term
         if granted:
             _give_way(state, sender, ask, now_ms)
-        state.say(GiveVote(state.setup.epoch, term, True, granted), sender)
+        state.send(RequestVoteReply(state.setup.epoch, term, True, granted), sender)
         return
     if ask.term > state.term:
-        adopt(state, ask.term, now_ms)
+        advance_term(state, ask.term, now_ms)
     granted = ask.term == state.term and _give(state, sender, ask, now_ms)
-    reply = GiveVote(state.setup.epoch, state.term, False, granted)
+    reply = RequestVoteReply(state.setup.epoch, state.term, False, granted)
     if granted:
-        state.promise(reply, sender)
+        state.send_after_sync(reply, sender)
     else:
-        state.say(reply, sender)
+        state.send(reply, sender)
 
 
-def _may_lead(state: RaftState, ask: AskVote) -> bool:
+def _may_lead(state: RaftState, ask: RequestVote) -> bool:
     """Return True if the candidate's log is at least as up to date as ours.
 
     Its last term must be later, or equal with a log that is at least as long. This election
@@ -175,7 +175,7 @@ def _may_lead(state: RaftState, ask: AskVote) -> bool:
     return (ask.last_term, ask.last_height) >= (state.log.last_term, state.log.last_height)
 
 
-def _give_way(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> None:
+def _give_way(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int) -> None:
     """Let another validator campaign first, to avoid a split vote.
 
     If we are also running a pre-vote, the validator with the more up-to-date log proceeds, and the
@@ -183,14 +183,14 @@ def _give_way(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) ->
     """
     log = state.log
     theirs = (ask.last_term, ask.last_height, -candidate)
-    if state.role is Role.TRIAL and theirs > (log.last_term, log.last_height, -state.me):
+    if state.role is Role.PRE_CANDIDATE and theirs > (log.last_term, log.last_height, -state.me):
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.role is Role.FOLLOWER:
         state.clock.give_way(now_ms)
 
 
-def _give(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> bool:
+def _give(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int) -> bool:
     """Grant our vote in this term to `candidate` if it is available and the double-sign guard
     allows it. Return True if the candidate has our vote.
     """
@@ -199,30 +199,32 @@ def _give(state: RaftState, candidate: NodeId, ask: AskVote, now_ms: int) -> boo
     if state.voted_for is not None or not _may_lead(state, ask):
         return False
     if not state.guard.may_change_view(state.term, vote_statement(candidate)):
-        state.note("guard-refused", kind="vote", term=state.term)
+        state.trace("guard-refused", kind="vote", term=state.term)
         return False
     state.role, state.voted_for = Role.FOLLOWER, candidate
-    state.keep = state.keep_guard = True
+    state.must_persist = state.must_persist_guard = True
     state.clock.restart(now_ms)
-    state.note("vote", term=state.term, candidate=candidate)
+    state.trace("vote", term=state.term, candidate=candidate)
     return True
 
 
-def on_give_vote(state: RaftState, sender: NodeId, reply: GiveVote, now_ms: int) -> None:
+def on_request_vote_reply(
+    state: RaftState, sender: NodeId, reply: RequestVoteReply, now_ms: int
+) -> None:
     """Count a reply to our vote or pre-vote request."""
     if reply.epoch != state.setup.epoch or sender == state.me:
         return
-    if reply.trial:
+    if reply.pre_vote:
         if not reply.granted and reply.term > state.term:
-            adopt(state, reply.term, now_ms)  # so that our next pre-vote uses a higher term
-        elif state.role is Role.TRIAL:
+            advance_term(state, reply.term, now_ms)  # so that our next pre-vote uses a higher term
+        elif state.role is Role.PRE_CANDIDATE:
             expected = state.term + 1 if reply.granted else state.term
             if reply.term == expected or not reply.granted:
                 state.votes[sender] = reply.granted
                 _count(state, now_ms)
         return
     if reply.term > state.term:
-        adopt(state, reply.term, now_ms)
+        advance_term(state, reply.term, now_ms)
     elif reply.term == state.term and state.role is Role.CANDIDATE:
         state.votes[sender] = reply.granted
         _count(state, now_ms)
@@ -234,13 +236,13 @@ def _count(state: RaftState, now_ms: int) -> None:
     """
     if state.configuration.tally(state.votes) is not Tally.WON:
         return  # lost or undecided: the election timer triggers a retry
-    if state.role is Role.TRIAL:
-        stand(state, now_ms)
+    if state.role is Role.PRE_CANDIDATE:
+        become_candidate(state, now_ms)
     elif state.role is Role.CANDIDATE:
-        _lead(state, now_ms)
+        _become_leader(state, now_ms)
 
 
-def _lead(state: RaftState, now_ms: int) -> None:
+def _become_leader(state: RaftState, now_ms: int) -> None:
     """Become the leader. Our entire log is durable at this point, because our own vote was
     delivered only after a sync.
     """
@@ -248,18 +250,18 @@ def _lead(state: RaftState, now_ms: int) -> None:
     first, durable = Height(log.last_height + 1), log.last_height
     if log.closed:
         if not _close_again(state):
-            return retire(state, now_ms)
+            return become_follower(state, now_ms)
         first, durable = log.last_height, Height(log.last_height - 1)
     state.role, state.leader = Role.LEADER, state.me
     state.votes.clear()
-    state.opened, state.own_match, state.judging = log.closed, durable, None
+    state.opened, state.own_match, state.validating = log.closed, durable, None
     state.owed_since_ms = now_ms
     state.progress = {peer: Progress(next=first, heard_ms=now_ms) for peer in state.others}
     # The first `AppendEntries` carries the term's opening block. If we are still executing our own
     # log, send a heartbeat now instead.
     state.beat_at_ms = now_ms + (state.clock.heartbeat_ms if state.tail_executed else 0)
     state.out.append(ViewEntered(state.term))
-    return state.note(
+    return state.trace(
         "leader", term=state.term, last_height=log.last_height, last_term=log.last_term
     )
 
@@ -277,12 +279,12 @@ def _close_again(state: RaftState) -> bool:
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
     if not permitted:
-        state.note("guard-refused", kind="append", height=block.height)
+        state.trace("guard-refused", kind="append", height=block.height)
         return False
     state.log.take_again(state.term)
-    state.keep = state.keep_guard = True
-    state.promise(
-        Acked(state.setup.epoch, state.term, block.height, 0, state.final_height), state.me
+    state.must_persist = state.must_persist_guard = True
+    state.send_after_sync(
+        AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height), state.me
     )
-    state.note("take-again", term=state.term, height=block.height, link=block.link)
+    state.trace("take-again", term=state.term, height=block.height, link=block.link)
     return True

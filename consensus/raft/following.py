@@ -9,10 +9,17 @@ durable.
 The replica validates blocks. The leader's side is in `consensus.raft.replication`.
 """
 
-from tallystick.consensus.api import HoldBlock, Judge, Judged, Judgement, KeepBlock, ViewEntered
-from tallystick.consensus.raft.elections import adopt
+from tallystick.consensus.api import (
+    BlockValidated,
+    CacheBlock,
+    PersistBlock,
+    ValidateBlock,
+    ValidationResult,
+    ViewEntered,
+)
+from tallystick.consensus.raft.elections import advance_term
 from tallystick.consensus.raft.log import Entry
-from tallystick.consensus.raft.messages import Acked, Append, Declined, Nack
+from tallystick.consensus.raft.messages import AppendAck, AppendEntries, AppendReject, Declined
 from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Role
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
@@ -22,7 +29,7 @@ _NONE = Link(bytes(32))
 # -- AppendEntries ---------------------------------------------------------------------------------
 
 
-def on_append(state: RaftState, sender: NodeId, append: Append, now_ms: int) -> None:
+def on_append_entries(state: RaftState, sender: NodeId, append: AppendEntries, now_ms: int) -> None:
     """Handle `AppendEntries`: follow the sender if its term is current, queue new entries for
     validation, and reply with `AppendAck` or `AppendReject`.
     """
@@ -32,12 +39,12 @@ def on_append(state: RaftState, sender: NodeId, append: Append, now_ms: int) -> 
         # The sender must learn our later term, or it could never lead us again (etcd issue 8243).
         return _nack(state, sender, append)
     if append.term > state.term:
-        adopt(state, append.term, now_ms)
+        advance_term(state, append.term, now_ms)
     if not _follow(state, sender, now_ms):
         return None
     entries = _entries(state, append)
     if entries is None:
-        return state.note("garbage", sender=sender, reason="entries that do not chain")
+        return state.trace("garbage", sender=sender, reason="entries that do not chain")
     last = append.prev_height + len(entries)
     if append.prev_height < state.final_height:
         # Our final blocks are committed, so the leader's log contains them too.
@@ -72,13 +79,13 @@ def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.leader is None:
-        state.leader, state.judging = sender, None
+        state.leader, state.validating = sender, None
         state.out.append(ViewEntered(state.term))
-        state.note("follows", term=state.term, leader=sender)
+        state.trace("follows", term=state.term, leader=sender)
     return True
 
 
-def _entries(state: RaftState, append: Append) -> list[Entry] | None:
+def _entries(state: RaftState, append: AppendEntries) -> list[Entry] | None:
     """Decode the entries of an `AppendEntries` message. Return None if the blocks do not form a
     chain, or if the terms decrease or exceed the leader's.
     """
@@ -137,7 +144,7 @@ def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
         if block.link in state.declined and not _decline_again(state, entry):
             break
         state.incoming.append(entry)
-        state.out.append(HoldBlock(block))
+        state.out.append(CacheBlock(block))
     return Height(equal)
 
 
@@ -195,7 +202,7 @@ def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
 # -- Replies ---------------------------------------------------------------------------------------
 
 
-def _nack(state: RaftState, sender: NodeId, append: Append) -> None:
+def _nack(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
     """Reject an `AppendEntries` message. The hint is our last entry below the rejected one whose
     term is not later, where the logs may match.
     """
@@ -204,15 +211,15 @@ def _nack(state: RaftState, sender: NodeId, append: Append) -> None:
     hint_term = state.final_term if hint == state.final_height else log.term_at(hint)
     round_ = append.round if append.term == state.term else 0
     epoch, rejected = state.setup.epoch, append.prev_height
-    nack = Nack(epoch, state.term, rejected, hint, hint_term or View(0), round_)
-    state.promise(nack, sender)
+    nack = AppendReject(epoch, state.term, rejected, hint, hint_term or View(0), round_)
+    state.send_after_sync(nack, sender)
 
 
 def _acknowledge(state: RaftState, match: Height, round_: int) -> None:
     """Tell the leader, after the next sync, that our log matches its log up to `match`."""
     if state.leader is not None:
-        acked = Acked(state.setup.epoch, state.term, match, round_, state.final_height)
-        state.promise(acked, state.leader)
+        acked = AppendAck(state.setup.epoch, state.term, match, round_, state.final_height)
+        state.send_after_sync(acked, state.leader)
 
 
 def advance_commit(state: RaftState) -> None:
@@ -240,12 +247,12 @@ def advance(state: RaftState) -> None:
     )
     restored = state.log.link_at(block.height) == block.link
     wish = (block.link, fresh and not restored)
-    if wish == state.judging:
+    if wish == state.validating:
         return
-    if state.judging is not None and state.judging[0] != block.link:
+    if state.validating is not None and state.validating[0] != block.link:
         return
-    state.judging = wish
-    state.out.append(Judge(state.term, block, wish[1], state.term - state.final_term))
+    state.validating = wish
+    state.out.append(ValidateBlock(state.term, block, wish[1], state.term - state.final_term))
 
 
 def _next(state: RaftState) -> Entry | None:
@@ -260,22 +267,26 @@ def _next(state: RaftState) -> Entry | None:
     return state.incoming[0] if state.incoming else None
 
 
-def on_judged(state: RaftState, judged: Judged) -> None:
+def on_validated(state: RaftState, validated: BlockValidated) -> None:
     """Append a block to the log if it passed validation, and decline it otherwise."""
-    if judged.view != state.term or state.judging is None or judged.link != state.judging[0]:
+    if (
+        validated.view != state.term
+        or state.validating is None
+        or validated.link != state.validating[0]
+    ):
         return
-    state.judging = None
+    state.validating = None
     entry = _next(state)
-    if entry is None or entry.block.link != judged.link:
+    if entry is None or entry.block.link != validated.link:
         return
     queued = bool(state.incoming) and entry is state.incoming[0]
-    if judged.verdict is not Judgement.AGREE:
-        in_log = state.log.link_at(entry.block.height) == judged.link
-        _decline(state, entry, judged, in_log)
+    if validated.verdict is not ValidationResult.AGREE:
+        in_log = state.log.link_at(entry.block.height) == validated.link
+        _decline(state, entry, validated, in_log)
     elif queued:
         _append(state, entry)
     else:
-        state.executed.add(judged.link)
+        state.executed.add(validated.link)
 
 
 def _append(state: RaftState, entry: Entry) -> None:
@@ -287,7 +298,7 @@ def _append(state: RaftState, entry: Entry) -> None:
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
     if not permitted:
-        state.note("guard-refused", kind="append", height=block.height)
+        state.trace("guard-refused", kind="append", height=block.height)
         state.incoming.clear()
         return
     del state.incoming[0]
@@ -295,7 +306,7 @@ def _append(state: RaftState, entry: Entry) -> None:
         dropped = state.log.truncate_from(block.height)
         state.executed.difference_update(old.block.link for old in dropped)
         again = [old.block.link for old in dropped] == [block.link]
-        state.note(
+        state.trace(
             "take-again" if again else "truncate",
             term=state.term,
             height=block.height,
@@ -304,21 +315,21 @@ def _append(state: RaftState, entry: Entry) -> None:
     state.log.append(entry)
     state.executed.add(block.link)
     state.verified = block.height
-    state.keep = state.keep_guard = True
-    state.out.append(KeepBlock(block))
+    state.must_persist = state.must_persist_guard = True
+    state.out.append(PersistBlock(block))
     _acknowledge(state, block.height, 0)
     advance_commit(state)
-    state.note("append", term=state.term, height=block.height, link=block.link)
+    state.trace("append", term=state.term, height=block.height, link=block.link)
 
 
-def _decline(state: RaftState, entry: Entry, judged: Judged, in_log: bool) -> None:
+def _decline(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
     """Decline a block that failed validation and notify the leader. `in_log` is True if the block
     was already in our log at startup.
     """
     block = entry.block
-    own = (judged.own_link or _NONE) if judged.verdict is Judgement.DISAGREE else None
-    state.declined[block.link] = (judged.verdict, own)
-    state.note("declined", height=block.height, link=block.link, verdict=judged.verdict.value)
+    own = (validated.own_link or _NONE) if validated.verdict is ValidationResult.DISAGREE else None
+    state.declined[block.link] = (validated.verdict, own)
+    state.trace("declined", height=block.height, link=block.link, verdict=validated.verdict.value)
     if in_log:
         # We acknowledged this block before the restart and now get a different result, so this
         # release must not become leader.
@@ -329,7 +340,7 @@ def _decline(state: RaftState, entry: Entry, judged: Judged, in_log: bool) -> No
         )
         return
     state.incoming.clear()
-    _say_declined(state, entry, own)
+    _send_declined(state, entry, own)
 
 
 def _decline_again(state: RaftState, entry: Entry) -> bool:
@@ -340,7 +351,7 @@ def _decline_again(state: RaftState, entry: Entry) -> bool:
     """
     verdict, own = state.declined[entry.block.link]
     if entry.block.height <= state.leader_commit:
-        if verdict is Judgement.DISAGREE:
+        if verdict is ValidationResult.DISAGREE:
             state.alarm_once(
                 f"a majority committed the block at height {entry.block.height}, but this "
                 "node's execution result differs",
@@ -349,11 +360,11 @@ def _decline_again(state: RaftState, entry: Entry) -> bool:
             return False
         del state.declined[entry.block.link]
         return True
-    _say_declined(state, entry, own)
+    _send_declined(state, entry, own)
     return False
 
 
-def _say_declined(state: RaftState, entry: Entry, own: Link | None) -> None:
+def _send_declined(state: RaftState, entry: Entry, own: Link | None) -> None:
     if state.leader is not None:
         epoch, block = state.setup.epoch, entry.block
-        state.say(Declined(epoch, state.term, block.height, block.link, own), state.leader)
+        state.send(Declined(epoch, state.term, block.height, block.link, own), state.leader)

@@ -10,7 +10,10 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.fields import (
     Data,
     EpochField,
@@ -49,14 +52,14 @@ class LogEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """
 
 
-class AskVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
+class RequestVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
     """A candidate's request for a vote. If `pre_vote` is set, it only asks whether the vote would
     be granted.
     """
 
     epoch: EpochField
     term: TermField
-    trial: bool
+    pre_vote: bool
     last_term: TermField
     last_height: HeightField
     final_height: HeightField
@@ -64,17 +67,17 @@ class AskVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     """True if the election is part of a leadership transfer, which overrides leader stickiness."""
 
 
-class GiveVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
+class RequestVoteReply(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
     """The reply to `RequestVote`."""
 
     epoch: EpochField
     term: TermField
     """The election's term if the vote is granted, and otherwise the voter's current term."""
-    trial: bool
+    pre_vote: bool
     granted: bool
 
 
-class Append(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
+class AppendEntries(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
     """Replicates the log entries that follow (`prev_height`, `prev_term`). Without entries, it is a
     heartbeat or a commit index update.
     """
@@ -91,7 +94,7 @@ class Append(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, t
     """
 
 
-class Acked(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
+class AppendAck(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
     """Acknowledges that the sender's durable log matches the leader's up to `match`, which never
     exceeds the last entry of the request.
     """
@@ -103,7 +106,7 @@ class Acked(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, ta
     final_height: HeightField
 
 
-class Nack(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
+class AppendReject(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
     """Rejects an `AppendEntries` message, because the sender lacks the preceding entry at height
     `rejected` or is in a later term.
 
@@ -154,7 +157,7 @@ class Decided(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     certificate: Certificate
 
 
-class StandNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
+class TimeoutNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
     """Tells a follower that has the leader's entire log to start an election immediately, as part
     of a leadership transfer.
     """
@@ -163,7 +166,7 @@ class StandNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     term: TermField
 
 
-class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
+class ReadIndexRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
     """Requests a read index from the leader, so that a read at the follower reflects every final
     block.
     """
@@ -173,7 +176,7 @@ class AskIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     token: RoundField
 
 
-class GiveIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
+class ReadIndexReply(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
     """The reply to `ReadIndexRequest`: the leader's commit index when the request arrived, sent
     after a majority confirmed its leadership.
     """
@@ -184,19 +187,19 @@ class GiveIndex(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 Message: TypeAlias = (
-    AskVote
-    | GiveVote
-    | Append
-    | Acked
-    | Nack
+    RequestVote
+    | RequestVoteReply
+    | AppendEntries
+    | AppendAck
+    | AppendReject
     | Declined
     | Countersignature
     | Decided
-    | StandNow
-    | AskIndex
-    | GiveIndex
-    | AskSigned
-    | ShowSigned
+    | TimeoutNow
+    | ReadIndexRequest
+    | ReadIndexReply
+    | SignedStatementsRequest
+    | SignedStatementsReply
 )
 
 

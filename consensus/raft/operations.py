@@ -8,8 +8,8 @@ read times out.
 """
 
 from tallystick.consensus.api import IndexKnown
-from tallystick.consensus.raft.elections import stand
-from tallystick.consensus.raft.messages import AskIndex, GiveIndex, StandNow
+from tallystick.consensus.raft.elections import become_candidate
+from tallystick.consensus.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
 from tallystick.consensus.raft.replication import ask_round
 from tallystick.consensus.raft.state import READS_MAX, RaftState, Read
 from tallystick.network.wire.ids import NodeId, View
@@ -24,12 +24,14 @@ def read(state: RaftState, token: int, now_ms: int) -> None:
     if state.leads:
         _begin(state, state.me, token, now_ms)
     elif state.leader is not None:
-        state.say(AskIndex(state.setup.epoch, state.term, token), state.leader)
+        state.send(ReadIndexRequest(state.setup.epoch, state.term, token), state.leader)
     else:
-        state.note("read-refused", token=token, why="no leader is known")
+        state.trace("read-refused", token=token, why="no leader is known")
 
 
-def on_ask_index(state: RaftState, sender: NodeId, ask: AskIndex, now_ms: int) -> None:
+def on_read_index_request(
+    state: RaftState, sender: NodeId, ask: ReadIndexRequest, now_ms: int
+) -> None:
     """Handle a follower's read index request. The follower's term is irrelevant, because leadership
     is confirmed after the request arrives.
     """
@@ -37,7 +39,7 @@ def on_ask_index(state: RaftState, sender: NodeId, ask: AskIndex, now_ms: int) -
         _begin(state, sender, ask.token, now_ms)
 
 
-def on_give_index(state: RaftState, given: GiveIndex) -> None:
+def on_read_index_reply(state: RaftState, given: ReadIndexReply) -> None:
     """Pass the leader's read index to the replica.
 
     The index is valid even if the leader has since been replaced, because a majority confirmed that
@@ -54,7 +56,7 @@ def _begin(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
     current = state.log.term_at(state.commit) == state.term
     if not current or len(state.reads) >= READS_MAX:
         why = "too many wait" if current else "nothing of our term is committed yet"
-        return state.note("read-refused", token=token, why=why)
+        return state.trace("read-refused", token=token, why=why)
     state.round += 1
     state.reads.append(Read(asker, token, state.commit, state.round))
     return ask_round(state, now_ms)
@@ -73,7 +75,7 @@ def confirm_reads(state: RaftState) -> None:
         if each.asker == state.me:
             state.out.append(IndexKnown(each.token, each.index))
         else:
-            state.say(GiveIndex(state.setup.epoch, each.token, each.index), each.asker)
+            state.send(ReadIndexReply(state.setup.epoch, each.token, each.index), each.asker)
 
 
 # -- Leadership transfer ---------------------------------------------------------------------------
@@ -89,10 +91,10 @@ def transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
     if to is None and heirs:
         to = max(heirs, key=lambda peer: (state.progress[peer].match, -peer))
     if not state.leads or to not in heirs:
-        return state.note("transfer-refused", to=to)
+        return state.trace("transfer-refused", to=to)
     state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.span_ms
     state.transfer_told = False
-    return state.note("transfer", term=state.term, to=to)
+    return state.trace("transfer", term=state.term, to=to)
 
 
 def hand_over(state: RaftState) -> None:
@@ -103,20 +105,20 @@ def hand_over(state: RaftState) -> None:
     progress = state.progress.get(to)
     if progress is not None and progress.match == state.log.last_height:
         state.transfer_told = True
-        state.say(StandNow(state.setup.epoch, state.term), to)
+        state.send(TimeoutNow(state.setup.epoch, state.term), to)
 
 
 def take_over(state: RaftState, term: View, now_ms: int) -> None:
     """Start an election to replace a leader that cannot order a pending transaction, as if it had
     transferred leadership to us.
     """
-    if term == state.term and not state.leads and state.may_stand and not state.barred(now_ms):
-        stand(state, now_ms, transfer=True)
+    if term == state.term and not state.leads and state.may_campaign and not state.barred(now_ms):
+        become_candidate(state, now_ms, transfer=True)
 
 
-def on_stand_now(state: RaftState, sender: NodeId, said: StandNow, now_ms: int) -> None:
+def on_timeout_now(state: RaftState, sender: NodeId, said: TimeoutNow, now_ms: int) -> None:
     """Start an election immediately in response to the leader's `TimeoutNow` message."""
     if said.epoch != state.setup.epoch or said.term != state.term or sender != state.leader:
         return
     if not state.barred(now_ms):
-        stand(state, now_ms, transfer=True)
+        become_candidate(state, now_ms, transfer=True)

@@ -10,17 +10,17 @@ See `consensus.raft.following` for the follower's side, `consensus.raft.counters
 certificates, and `consensus.raft.operations` for reads and leadership transfer.
 """
 
-from tallystick.consensus.api import Block, BlockMade, KeepBlock, MakeBlock
-from tallystick.consensus.raft.elections import adopt, step_down
+from tallystick.consensus.api import Block, BlockMade, MakeBlock, PersistBlock
+from tallystick.consensus.raft.elections import advance_term, step_down
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import (
     ENTRIES_PER_APPEND_MAX,
-    Acked,
-    Append,
+    AppendAck,
+    AppendEntries,
+    AppendReject,
     Decided,
     Declined,
     LogEntry,
-    Nack,
 )
 from tallystick.consensus.raft.state import Progress, RaftState
 from tallystick.network.wire import bounds
@@ -75,13 +75,15 @@ def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
     state.executed.add(block.link)
-    state.opened, state.keep = True, True
+    state.opened, state.must_persist = True, True
     state.batching.waiting = max(0, state.batching.waiting - made.transactions)
     state.batching.last_proposal_ms = now_ms
-    state.out.append(KeepBlock(block))
+    state.out.append(PersistBlock(block))
     epoch = state.setup.epoch
-    state.promise(Acked(epoch, state.term, block.height, 0, state.final_height), state.me)
-    state.note("propose", term=state.term, height=block.height, link=block.link)
+    state.send_after_sync(
+        AppendAck(epoch, state.term, block.height, 0, state.final_height), state.me
+    )
+    state.trace("propose", term=state.term, height=block.height, link=block.link)
     return None
 
 
@@ -89,7 +91,7 @@ def promise_entry(state: RaftState, block: Block) -> bool:
     """Record `block` in the double-sign guard as an entry of our term. Return False if the guard
     refuses it.
     """
-    state.keep_guard = True
+    state.must_persist_guard = True
     return state.guard.may_prepare(
         state.term, block.height, block.link, block.parent_link, state.final_link
     )
@@ -184,7 +186,7 @@ def _send(
     else:
         progress.next += len(run)
     progress.commit_told = state.commit
-    state.say(Append(epoch, state.term, prev, prev_term, rows, state.commit, round_), peer)
+    state.send(AppendEntries(epoch, state.term, prev, prev_term, rows, state.commit, round_), peer)
 
 
 def _offer(state: RaftState, peer: NodeId, progress: Progress, now_ms: int) -> None:
@@ -195,13 +197,13 @@ def _offer(state: RaftState, peer: NodeId, progress: Progress, now_ms: int) -> N
         now_ms >= progress.offered_ms + state.clock.heartbeat_ms
     ):
         progress.offered_ms = now_ms
-        state.say(Decided(state.final_certificate), peer)
+        state.send(Decided(state.final_certificate), peer)
 
 
 # -- Replies ---------------------------------------------------------------------------------------
 
 
-def on_acked(state: RaftState, sender: NodeId, acked: Acked, now_ms: int) -> None:
+def on_append_ack(state: RaftState, sender: NodeId, acked: AppendAck, now_ms: int) -> None:
     """Record how much of our log is durable on a follower or on our own disk. Only this function
     increases `match`, and nothing decreases it.
     """
@@ -215,7 +217,7 @@ def on_acked(state: RaftState, sender: NodeId, acked: Acked, now_ms: int) -> Non
     if progress is None:
         return None
     if acked.match > state.log.last_height:
-        return state.note("garbage", sender=sender, reason="acknowledges what was never sent")
+        return state.trace("garbage", sender=sender, reason="acknowledges what was never sent")
     progress.round = max(progress.round, acked.round)
     progress.final_height = max(progress.final_height, acked.final_height)
     if acked.match >= progress.match:
@@ -230,7 +232,7 @@ def on_acked(state: RaftState, sender: NodeId, acked: Acked, now_ms: int) -> Non
     return None
 
 
-def on_nack(state: RaftState, sender: NodeId, nack: Nack, now_ms: int) -> None:
+def on_append_reject(state: RaftState, sender: NodeId, nack: AppendReject, now_ms: int) -> None:
     """Move a follower's next index back after it rejected an `AppendEntries` message.
 
     The rejection only hints at where the logs may match. Entries that were acknowledged stay
@@ -257,13 +259,13 @@ def on_nack(state: RaftState, sender: NodeId, nack: Nack, now_ms: int) -> None:
 
 
 def _progress(
-    state: RaftState, sender: NodeId, answer: Acked | Nack | Declined, now_ms: int
+    state: RaftState, sender: NodeId, answer: AppendAck | AppendReject | Declined, now_ms: int
 ) -> Progress | None:
     """Return the sender's replication progress if we are the leader of the reply's term, or None.
     If that term is later than ours, advance to it.
     """
     if answer.term > state.term:
-        adopt(state, answer.term, now_ms)
+        advance_term(state, answer.term, now_ms)
         return None
     if answer.term < state.term or not state.leads:
         return None

@@ -112,7 +112,7 @@ def _following(state: RaftState, leader: NodeId) -> Waiting:
 
 def _electing(state: RaftState) -> Waiting:
     voters = _voters(state)
-    if state.role in (Role.TRIAL, Role.CANDIDATE):
+    if state.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         given = {node for node, yes in state.votes.items() if yes}
         awaited, needed = missing(voters, given), _needed(state, given)
         lost = state.configuration.tally(state.votes) is Tally.LOST

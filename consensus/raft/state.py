@@ -20,14 +20,14 @@ from tallystick.consensus.api import (
     Block,
     Crypto,
     Effect,
-    Heard,
-    Judgement,
-    KeepGuard,
-    KeepRecord,
-    Note,
+    MessageReceived,
+    PersistGuard,
+    PersistRecord,
     Restored,
-    Say,
+    SendMessage,
     Setup,
+    Trace,
+    ValidationResult,
 )
 from tallystick.consensus.batching import Batching
 from tallystick.consensus.fields import HeightField, LinkField
@@ -104,7 +104,7 @@ class Role(Enum):
     """A validator's role in the current term."""
 
     FOLLOWER = "follower"
-    TRIAL = "pre-candidate"
+    PRE_CANDIDATE = "pre-candidate"
     """Running a pre-vote to find out whether it would win an election."""
     CANDIDATE = "candidate"
     LEADER = "leader"
@@ -198,9 +198,9 @@ class RaftState:
     """Entries from the leader that await validation. They extend our log or replace its tail."""
     executed: set[Link] = field(default_factory=set)
     """Non-final blocks that this process has executed with a matching block hash."""
-    judging: tuple[Link, bool] | None = None
+    validating: tuple[Link, bool] | None = None
     """The block that the replica is validating, and whether its timestamp is being checked."""
-    declined: dict[Link, tuple[Judgement, Link | None]] = field(default_factory=dict)
+    declined: dict[Link, tuple[ValidationResult, Link | None]] = field(default_factory=dict)
     """Blocks that failed validation, with the result and the block hash that our execution
     produced.
     """
@@ -247,7 +247,7 @@ class RaftState:
     marks as final, as after a repair. Our earlier votes and acknowledgements relied on those
     blocks, so we send no new ones until the blocks are restored.
     """
-    put_off: Heard | None = None
+    put_off: MessageReceived | None = None
     """The latest message that was deferred until we may vote and acknowledge again."""
     behind: int = 0
     """Height of the last certificate for which we asked the replica to fetch blocks."""
@@ -259,8 +259,8 @@ class RaftState:
     beat_at_ms: int = 0
     alarm: str | None = None
     halted: bool = False
-    keep: bool = False
-    keep_guard: bool = False
+    must_persist: bool = False
+    must_persist_guard: bool = False
     out: list[Effect] = field(default_factory=list)
 
     # -- Queries -----------------------------------------------------------------------------------
@@ -299,18 +299,18 @@ class RaftState:
         return self.configuration.won({self.me, *self.connected})
 
     @property
-    def may_promise(self) -> bool:
+    def may_vote(self) -> bool:
         """True if we may vote, acknowledge and sign: the rollback check is complete, and we have
         every block that we acknowledged earlier.
         """
         return self.asking is None and self.lacks is None
 
     @property
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """True if we may start an election, which requires being able to vote for ourselves and to
         reach a majority.
         """
-        return self.may_promise and self.reaches_quorum
+        return self.may_vote and self.reaches_quorum
 
     @property
     def tail_executed(self) -> bool:
@@ -331,26 +331,26 @@ class RaftState:
 
     # -- Effects -----------------------------------------------------------------------------------
 
-    def say(self, message: Message, to: NodeId | None = None) -> None:
+    def send(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message immediately. The message must not depend on state that is not durable
         yet.
         """
-        self.out.append(Say(MESSAGE.encode(message), to))
+        self.out.append(SendMessage(MESSAGE.encode(message), to))
 
-    def promise(self, message: Message, to: NodeId | None = None) -> None:
+    def send_after_sync(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message once all earlier writes are durable, and also deliver it to this
         engine.
         """
         invariant(
-            self.may_promise,
+            self.may_vote,
             "attempted to vote, acknowledge or sign before the rollback check and recovery "
             "completed",
             term=self.term,
         )
-        self.out.append(Say(MESSAGE.encode(message), to, promise=True))
+        self.out.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
 
-    def note(self, name: str, **facts: object) -> None:
-        self.out.append(Note(name, facts))
+    def trace(self, name: str, **facts: object) -> None:
+        self.out.append(Trace(name, facts))
 
     def alarm_once(self, sentence: str, halt: bool = False) -> None:
         """Raise an alert, unless it repeats the previous one."""
@@ -366,12 +366,12 @@ class RaftState:
         a power failure, the next start must still be able to detect that peers know more than the
         guard.
         """
-        if self.keep:
-            self.out.append(KeepRecord(self._record()))
-        if self.keep_guard and self.asking is None:
-            self.out.append(KeepGuard(self.guard.record()))
-            self.keep_guard = False
-        self.keep = False
+        if self.must_persist:
+            self.out.append(PersistRecord(self._record()))
+        if self.must_persist_guard and self.asking is None:
+            self.out.append(PersistGuard(self.guard.record()))
+            self.must_persist_guard = False
+        self.must_persist = False
 
     def _record(self) -> bytes:
         if self.lacks is not None and self.lacks.record is not None:

@@ -104,7 +104,7 @@ class Follower:
                     self._moved_ms = now_ms
                     self.blocks_executed += 1
                     self.reader.remember(layer)
-                    step.note("block-final", height=layer.header.height, **layer.tally())
+                    step.trace("block-final", height=layer.header.height, **layer.tally())
                 self._poll_ms = now_ms
             case PeerUp(peer):
                 self.peers_up.add(peer)
@@ -121,14 +121,14 @@ class Follower:
             case Persisted():
                 pass
             case _:
-                step.note("not-for-an-observer", event=type(event).__name__)
+                step.trace("not-for-an-observer", event=type(event).__name__)
 
     def _on_frame(self, peer: NodeId, frame: bytes, now_ms: int, step: Step) -> None:
         try:
             channel, payload = unpack(frame)
             message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
         except Refused as refused:
-            return step.note("peer-garbage", peer=peer, reason=refused.reason.code)
+            return step.trace("peer-garbage", peer=peer, reason=refused.reason.code)
         if isinstance(message, Blocks | BelowSnapshot) and self.catch_up.owes(peer):
             bodies = self.catch_up.on_blocks(message)
             if bodies is None:
@@ -143,7 +143,7 @@ class Follower:
             return
         asked = self.catch_up.ask(now_ms, sorted(self.peers_up & set(self.ledger.members.ids)))
         if asked is not None:
-            step.hearsay(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
 
     @property
     def leads(self) -> bool:

@@ -162,7 +162,7 @@ class Replica:
         step.pairs[schema.ENGINE] = None
         self._begin(restoring.next_epoch(self.ledger, guard), now_ms)
         forget_epoch(self.ledger, self.judging, self.pool, self._batches.forwarding)
-        step.note("epoch", epoch=self._epoch, votes=self.votes)
+        step.trace("epoch", epoch=self._epoch, votes=self.votes)
         for peer in self.peers.members:
             self.moments.up(peer)
             self._drive(api.PeerUp(peer), now_ms)
@@ -209,7 +209,7 @@ class Replica:
                 self._drive(api.HandOver(to), now_ms)
             case ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
-                self._retry_judging(now_ms)
+                self._retry_validation(now_ms)
             case PeerUp(peer):
                 self._on_peer_up(peer, now_ms)
             case PeerDown(peer):
@@ -232,10 +232,10 @@ class Replica:
             judging.came(batches.arrived)
             batches.arrived.clear()
             if judging.waits or self.catch_up.behind:
-                self._retry_judging(now_ms)
+                self._retry_validation(now_ms)
         target = self.catch_up.target
         if target is not None and self.catch_up.behind and target.link in self.ledger.layers:
-            self._retry_judging(now_ms)  # the leader has sent the block we were about to fetch
+            self._retry_validation(now_ms)  # the leader has sent the block we were about to fetch
         while (work := self.intake.raises.work(self._engine)) != self._work:
             self._work = work
             self._drive(api.WorkWaiting(*work), now_ms)
@@ -257,7 +257,7 @@ class Replica:
 
     def _on_tick(self, now_ms: int) -> None:
         if self.judging.waits or self.catch_up.behind:
-            self._retry_judging(now_ms)
+            self._retry_validation(now_ms)
         self._drive(api.Tick(), now_ms)
         if now_ms >= self._send_on_ms:
             self._send_on_ms = now_ms + SEND_ON_MS
@@ -273,7 +273,7 @@ class Replica:
             self._served.snapshots.sweep(now_ms)
             tell_clock(self.clock, self.ledger, now_ms, self._step)
 
-    def _retry_judging(self, now_ms: int) -> None:
+    def _retry_validation(self, now_ms: int) -> None:
         for judged in self.judging.retry(now_ms, self._step):
             self._drive(judged, now_ms)
         if (event := self._try_locally(now_ms)) is not None:
@@ -292,7 +292,9 @@ class Replica:
         self.moments.durable(now_ms, bool(self._durable))
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
-        asked = [self._drive(api.Heard(self.me, message), now_ms) for message in durable.own]
+        asked = [
+            self._drive(api.MessageReceived(self.me, message), now_ms) for message in durable.own
+        ]
         return any(asked) or bool(durable.received) or not self.votes  # a non-voter keeps polling
 
     # -- Peers -------------------------------------------------------------------------------------
@@ -303,18 +305,18 @@ class Replica:
             if channel is Channel.CATCH_UP:
                 self._on_catch_up(peer, payload, now_ms)
             elif peer not in self.ledger.members.vote_keys:
-                self._step.note("observer-off-its-channel", peer=peer)
+                self._step.trace("observer-off-its-channel", peer=peer)
             elif not self.votes:
                 pass  # a non-voter processes only final blocks
             elif channel is Channel.CONSENSUS:
-                return self._drive(api.Heard(peer, payload), now_ms)
+                return self._drive(api.MessageReceived(peer, payload), now_ms)
             elif channel is Channel.BODIES:
                 wanted = self.judging.wanted_bodies
                 self.intake.members.on_frame(peer, payload, wanted, now_ms, self._step)
             elif channel is Channel.CHECKPOINTS:
                 self.checkpoints.heard(peer, payload, self._step)
         except Refused as refused:
-            self._step.note("peer-garbage", peer=peer, reason=refused.reason.code)
+            self._step.trace("peer-garbage", peer=peer, reason=refused.reason.code)
         return True
 
     def _on_catch_up(self, peer: NodeId, payload: bytes, now_ms: int) -> None:
@@ -325,7 +327,7 @@ class Replica:
                     self._check_for_catch_up(bodies, now_ms)
             case GiveBlockData(encoded):
                 if self.judging.given(encoded):
-                    self._retry_judging(now_ms)
+                    self._retry_validation(now_ms)
             case asked:
                 ahead = isinstance(asked, AskBlocks) and asked.height > self.ledger.height + 1
                 if ahead and peer in self.ledger.members:
@@ -376,33 +378,33 @@ class Replica:
     def _carry_out(self, effect: api.Effect, now_ms: int) -> api.Event | None:
         step = self._step
         match effect:
-            case api.Note(name, facts):
-                step.trace.append(TraceEvent(name, facts))
+            case api.Trace(name, facts):
+                step.trace_events.append(TraceEvent(name, facts))
                 if name in CULPABLE:
-                    step.note("peer-garbage", peer=facts["sender"], reason=name)
-            case api.Say(message, to, promise):
-                if promise:
+                    step.trace("peer-garbage", peer=facts["sender"], reason=name)
+            case api.SendMessage(message, to, after_sync):
+                if after_sync:
                     if to != self.me:
-                        step.promise(Channel.CONSENSUS, message, to)
+                        step.send_after_sync(Channel.CONSENSUS, message, to)
                     step.durable.own.append(message)
                 else:
-                    step.hearsay(Channel.CONSENSUS, message, to)
-            case api.KeepGuard(record):
+                    step.send(Channel.CONSENSUS, message, to)
+            case api.PersistGuard(record):
                 step.pairs[schema.GUARD] = step.guard = record
-            case api.KeepRecord(record):
+            case api.PersistRecord(record):
                 step.pairs[schema.ENGINE] = record
-            case api.KeepBlock(block):
+            case api.PersistBlock(block):
                 # A vote implies that we store the block's transactions too, and a client may have
                 # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
                 self.judging.hold(block.link, content_of(block), needed=True)
                 if block.height > self.ledger.height:
                     step.pairs[schema.PENDING + block.link] = block.data
-            case api.Judge():
-                return self.judging.judge(effect, now_ms, step)
+            case api.ValidateBlock():
+                return self.judging.validate(effect, now_ms, step)
             case api.Final(block, certificate):
                 return self._served_fairly(block.link, certificate, now_ms)
-            case api.HoldBlock(block):
+            case api.CacheBlock(block):
                 self.judging.hold(block.link, content_of(block), needed=False)
             case api.MakeBlock():
                 self._batches.flush(now_ms, step, force=True)
@@ -417,11 +419,11 @@ class Replica:
                 self.judging.view_entered()
                 self.fairness.view_entered()
                 self.intake.raises.put_back()
-                self._step.note("pool-put-back", waiting=len(self.pool))
-            case api.Convict(evidence):
+                self._step.trace("pool-put-back", waiting=len(self.pool))
+            case api.ReportEvidence(evidence):
                 self._evidence.keep(evidence, step)
             case api.Anomaly(sentence, halt):
-                step.note("alarm", sentence=sentence)
+                step.trace("alarm", sentence=sentence)
                 if halt:
                     # the engine has stopped signing, so the replica must too
                     self.halted = sentence
@@ -461,7 +463,7 @@ class Replica:
             self.clock.became_final(layer.header.time_ms, now_ms, voted=voted)
             self.intake.on_final(layer, self._step)
             self.reader.remember(layer)
-            self._step.note("block-final", height=layer.header.height, **layer.tally())
+            self._step.trace("block-final", height=layer.header.height, **layer.tally())
         self.checkpoints.became_final(layers, self._step)
         self.judging.forget_below(keep_wants=self.catch_up.behind)
         if self.ledger.height % 64 == 0:

@@ -46,14 +46,14 @@ class Step(Struct):
     guard: bytes | None = None
     after: list[Outgoing] = []
     now: list[Immediate] = []
-    trace: list[TraceEvent] = []
+    trace_events: list[TraceEvent] = []
     durable: Durable = field(default_factory=Durable)
 
-    def promise(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
+    def send_after_sync(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
         """Queue a frame to be sent once this step's writes are durable."""
         self.after.append(Promise(to, pack(channel, payload)))
 
-    def hearsay(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
+    def send(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
         """Queue a frame to be sent immediately. It must not depend on this step's writes."""
         self.now.append(Hearsay(to, pack(channel, payload)))
 
@@ -66,8 +66,8 @@ class Step(Struct):
     def halt(self, sentence: str) -> None:
         self.now.append(Halt(sentence))
 
-    def note(self, name: str, **facts: object) -> None:
-        self.trace.append(TraceEvent(name, facts))
+    def trace(self, name: str, **facts: object) -> None:
+        self.trace_events.append(TraceEvent(name, facts))
 
     def take_along(self) -> None:
         """Merge the deferred rows in `later` into this step's writes, except those that this step
@@ -87,4 +87,6 @@ class Step(Struct):
         there is nothing to write.
         """
         persist = None if token is None else DiskBatch(token, self.pairs, self.guard)
-        return Effects(persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace))
+        return Effects(
+            persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace_events)
+        )

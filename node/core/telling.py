@@ -24,7 +24,7 @@ def tell_clock(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> Non
     recovers.
     """
     if sentence := clock.news(now_ms, ledger.time_ms, ledger.genesis.parameters):
-        step.note("alarm", sentence=sentence)
+        step.trace("alarm", sentence=sentence)
 
 
 def status_of(

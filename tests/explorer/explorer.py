@@ -10,7 +10,7 @@ specification's witness each statement to its rules. Calm and progress are the s
 from dataclasses import dataclass
 from random import Random
 
-from tallystick.consensus.api import Judgement, Tick
+from tallystick.consensus.api import Tick, ValidationResult
 from tallystick.consensus.raft import Raft
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import lies
@@ -58,7 +58,7 @@ class Run:
     def play(self, epochs: int = EPOCHS) -> Explored:
         """Raises what an invariant, the specification or an engine itself finds wrong."""
         stage, draw = self.stage, self.draw
-        stage.verdict = lambda _, __: None if draw.random() < self.doubt else Judgement.AGREE
+        stage.verdict = lambda _, __: None if draw.random() < self.doubt else ValidationResult.AGREE
         for _ in range(epochs):
             self._epoch()
         up = [stage.members[node] for node in stage.honest]

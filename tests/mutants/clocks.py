@@ -5,7 +5,7 @@ from unittest.mock import patch as patched
 import pytest
 
 from tallystick.consensus.raft import replication, state
-from tallystick.consensus.raft.messages import Acked
+from tallystick.consensus.raft.messages import AppendAck
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import Height, NodeId
 from tallystick.network.wire.transactions import fields
@@ -76,19 +76,19 @@ def an_answer_is_counted_without_its_lengths(patch: pytest.MonkeyPatch) -> None:
 def an_acknowledgement_is_answered_at_once(patch: pytest.MonkeyPatch) -> None:
     """A leader sends an empty append to who lacks compacted entries, it acknowledges what it has, and so on without a pause."""
 
-    def on_acked(at: state.RaftState, sender: NodeId, acked: Acked, now_ms: int) -> None:
+    def on_append_ack(at: state.RaftState, sender: NodeId, acked: AppendAck, now_ms: int) -> None:
         honest(at, sender, acked, now_ms)
         if sender in at.progress:
             at.progress[sender].probing = at.progress[sender].paused = False
 
-    honest = replication.on_acked
-    patch.setattr(replication, "on_acked", on_acked)
+    honest = replication.on_append_ack
+    patch.setattr(replication, "on_append_ack", on_append_ack)
 
 
 @mutant(play(test_repaired.test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself))
 def a_repaired_member_votes_at_once(patch: pytest.MonkeyPatch) -> None:
     """Its ledger ends below what it acknowledged, and with its vote a log without a final block leads."""
-    patch.setattr(state.RaftState, "may_promise", property(lambda at: at.asking is None))
+    patch.setattr(state.RaftState, "may_vote", property(lambda at: at.asking is None))
 
 
 @mutant(play(test_closed_windows.test_a_closed_window_leaves_memory_and_is_still_found))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tallystick.consensus.api import CaughtUp, Judgement, KeepRecord
+from tallystick.consensus.api import CaughtUp, PersistRecord, ValidationResult
 from tallystick.consensus.pbft import ordering
 from tallystick.consensus.raft import (
     core,
@@ -24,7 +24,7 @@ from tallystick.consensus.raft import (
     replication,
 )
 from tallystick.consensus.raft.log import Entry
-from tallystick.consensus.raft.messages import Append, Nack
+from tallystick.consensus.raft.messages import AppendEntries, AppendReject
 from tallystick.consensus.raft.state import RaftState
 from tallystick.contracts import authority, check_block, machine
 from tallystick.network.wire.ids import Height, NodeId, View
@@ -63,28 +63,30 @@ def commits_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("raft/nack_is_not_match"))
 def hint_taken_for_match(patch: pytest.MonkeyPatch) -> None:
     """A rejection moves the match index to its hint (R4; CCF 5324, 5326)."""
-    honest = replication.on_nack
+    honest = replication.on_append_reject
 
-    def on_nack(at: RaftState, sender: NodeId, nack: Nack, now_ms: int) -> None:
+    def on_append_reject(at: RaftState, sender: NodeId, nack: AppendReject, now_ms: int) -> None:
         honest(at, sender, nack, now_ms)
         if sender in at.progress:
             at.progress[sender].match = nack.hint_height
 
-    patch.setattr(replication, "on_nack", on_nack)
+    patch.setattr(replication, "on_append_reject", on_append_reject)
 
 
 @mutant(scenario("raft/stale_append_truncates_nothing"))
 def eager_truncation(patch: pytest.MonkeyPatch) -> None:
     """Whatever stands beyond an append goes, conflict or not (R5; CCF 5927, 5991, 6016)."""
-    honest = following.on_append
+    honest = following.on_append_entries
 
-    def on_append(at: RaftState, sender: NodeId, append: Append, now_ms: int) -> None:
+    def on_append_entries(
+        at: RaftState, sender: NodeId, append: AppendEntries, now_ms: int
+    ) -> None:
         last = append.prev_height + len(append.entries)
         if append.term == at.term and at.final_height <= last < at.log.last_height:
             at.log.truncate_from(Height(last + 1))
         honest(at, sender, append, now_ms)
 
-    patch.setattr(following, "on_append", on_append)
+    patch.setattr(following, "on_append_entries", on_append_entries)
 
 
 @mutant(scenario("raft/ack_past_the_append"))
@@ -127,20 +129,22 @@ def countersigned_at_append(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("raft/low_term_is_told"))
 def leader_of_a_lower_term_is_ignored(patch: pytest.MonkeyPatch) -> None:
     """Its append gets no answer, so that it never learns of the later term (R8; etcd 8243, 8501)."""
-    honest = following.on_append
+    honest = following.on_append_entries
 
-    def on_append(at: RaftState, sender: NodeId, append: Append, now_ms: int) -> None:
+    def on_append_entries(
+        at: RaftState, sender: NodeId, append: AppendEntries, now_ms: int
+    ) -> None:
         if append.term >= at.term:
             honest(at, sender, append, now_ms)
 
-    patch.setattr(following, "on_append", on_append)
+    patch.setattr(following, "on_append_entries", on_append_entries)
 
 
 @mutant(scenario("raft/prevote_disturbs_nobody"))
 def no_trial_and_no_loyalty(patch: pytest.MonkeyPatch) -> None:
     """Who hears no leader stands at once, and everybody listens (R9; Cloudflare, 2020-11-02)."""
-    patch.setattr(elections, "campaign", elections.stand)
-    patch.setattr(election_clock.ElectionClock, "is_loyal", lambda *_: False)
+    patch.setattr(elections, "campaign", elections.become_candidate)
+    patch.setattr(election_clock.ElectionClock, "sticks_to_leader", lambda *_: False)
 
 
 @mutant(scenario("raft/check_quorum"))
@@ -167,7 +171,7 @@ def quorum_of_the_union(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("raft/unsynced_vote_never_left"))
 def promises_of_raft_leave_at_once(patch: pytest.MonkeyPatch) -> None:
     """A vote leaves before it is on the disk (R10; etcd 14370, 13766)."""
-    patch.setattr(RaftState, "promise", RaftState.say)
+    patch.setattr(RaftState, "send_after_sync", RaftState.send)
 
 
 @mutant(play(test_operations.test_a_leader_that_was_replaced_while_it_slept_serves_no_stale_read))
@@ -203,7 +207,7 @@ def raft_acknowledges_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
 
     def contradiction(at: RaftState, entry: Any, known: Any) -> str | None:
         fault = honest(at, entry, known)
-        return None if fault is not None and "closes the epoch" in fault else fault
+        return None if fault is not None and "last block of the epoch" in fault else fault
 
     patch.setattr(following, "_contradiction", contradiction)
     patch.setattr(log.Log, "closed", property(lambda _: False))
@@ -225,14 +229,14 @@ def last_block_is_not_taken_again(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_epochs.test_an_old_terms_last_block_is_never_committed_by_counting))
 def old_acknowledgement_counts_for_the_last_block(patch: pytest.MonkeyPatch) -> None:
     """The new leader asks from behind the closing block: who holds the old entry is counted for the new one (figure 8)."""
-    honest = elections._lead
+    honest = elections._become_leader
 
     def lead(at: RaftState, now_ms: int) -> None:
         honest(at, now_ms)
         for progress in at.progress.values():
             progress.next = at.log.last_height + 1
 
-    patch.setattr(elections, "_lead", lead)
+    patch.setattr(elections, "_become_leader", lead)
 
 
 @mutant(play(test_epochs.test_the_time_of_a_last_block_that_is_taken_again_is_not_tested))
@@ -293,7 +297,7 @@ def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
     """Two writes instead of one: after a crash between them the log begins behind a ledger that is not there (R11; fabric PR 3584)."""
 
     def carry_out(self: Replica, effect: Any, now_ms: int) -> Any:
-        if isinstance(effect, KeepRecord):
+        if isinstance(effect, PersistRecord):
             self.ledger.store.write([{schema.ENGINE: effect.record}])  # type: ignore[attr-defined]  # a test's store
         return honest(self, effect, now_ms)
 
@@ -310,8 +314,8 @@ def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
             return self._caught_up(event, now_ms)
         return honest(self, event, now_ms)
 
-    honest = core.Raft._hear
-    patch.setattr(core.Raft, "_hear", hear)
+    honest = core.Raft._dispatch
+    patch.setattr(core.Raft, "_dispatch", hear)
 
 
 # -- PBFT --------------------------------------------------------------------------------------------------------------
@@ -333,13 +337,13 @@ def poisoned_tip_does_not_stop(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("pbft/poison_block"), scenario("pbft/leader_ten_years_ahead"))
 def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
     """PREPARE is for an order, whatever it results in, and whatever its time is (P15, P19)."""
-    honest = ordering.on_judged
+    honest = ordering.on_validated
 
-    def on_judged(at: Any, judged: Any) -> None:
-        verdict = Judgement.AGREE
+    def on_validated(at: Any, judged: Any) -> None:
+        verdict = ValidationResult.AGREE
         honest(at, type(judged)(judged.view, judged.link, verdict, judged.link))
 
-    patch.setattr(ordering, "on_judged", on_judged)
+    patch.setattr(ordering, "on_validated", on_validated)
 
 
 @mutant(

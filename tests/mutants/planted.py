@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from tallystick.consensus import api
 from tallystick.consensus.accountability import guard, rollback_check
-from tallystick.consensus.api import Judge, Restored
+from tallystick.consensus.api import Restored, ValidateBlock
 from tallystick.consensus.pbft import core, ordering, state, view_change
 from tallystick.consensus.pbft.messages import MESSAGE, Proposal, ViewChange, Vote
 from tallystick.contracts import invariants, machine, membership
@@ -110,21 +110,21 @@ def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
     def promise(self: step.Step, channel: Any, payload: bytes, to: NodeId | None = None) -> None:
         self.now.append(Hearsay(to, pack(channel, payload)))
 
-    patch.setattr(step.Step, "promise", promise)
+    patch.setattr(step.Step, "send_after_sync", promise)
 
 
 @mutant(play(test_view_change.test_what_is_said_again_is_a_promise_again), seed(3))
 def repeated_statements_do_not_wait(patch: pytest.MonkeyPatch) -> None:
     """What is said again leaves before the record that it rests on is durable."""
-    promised = state.PbftState.promise
+    promised = state.PbftState.send_after_sync
 
     def promise(self: state.PbftState, message: Any, to: NodeId | None = None) -> None:
         if to is None:
             promised(self, message)
         else:
-            self.say(message, to)
+            self.send(message, to)
 
-    patch.setattr(state.PbftState, "promise", promise)
+    patch.setattr(state.PbftState, "send_after_sync", promise)
 
 
 @mutant(play(test_restart.test_a_member_does_not_count_its_own_vote_before_it_is_durable))
@@ -134,9 +134,9 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
 
     def carry_out(self: replica.Replica, effect: Any, now_ms: int) -> Any:
         answer = carried_out(self, effect, now_ms)
-        if isinstance(effect, api.Say) and effect.promise:
+        if isinstance(effect, api.SendMessage) and effect.after_sync:
             self._step.durable.own.remove(effect.message)
-            return api.Heard(self.me, effect.message)
+            return api.MessageReceived(self.me, effect.message)
         return answer
 
     patch.setattr(replica.Replica, "_carry_out", carry_out)
@@ -298,13 +298,17 @@ def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
 )
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     """A block that was prepared grows old, and no view can finish it (indy-plenum 1488)."""
-    patch.setattr(ordering, "Judge", lambda view, block, _, age: Judge(view, block, True, age))
+    patch.setattr(
+        ordering, "Judge", lambda view, block, _, age: ValidateBlock(view, block, True, age)
+    )
 
 
 @mutant(play(test_normal_case.test_the_age_of_a_view_is_counted_from_the_last_certificate))
 def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
     """At view 1,000 a leader may freeze time for hours."""
-    patch.setattr(ordering, "Judge", lambda view, block, fresh, _: Judge(view, block, fresh, view))
+    patch.setattr(
+        ordering, "Judge", lambda view, block, fresh, _: ValidateBlock(view, block, fresh, view)
+    )
 
 
 @mutant(play(test_view_change.test_one_member_gone_ahead_alone_counts_as_gone))
@@ -354,9 +358,9 @@ def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
 
     def propose_early(state: Any, message: Any, to: NodeId | None = None) -> None:
         early = isinstance(message, Proposal)
-        state.out.append(api.Say(MESSAGE.encode(message), to, promise=not early))
+        state.out.append(api.SendMessage(MESSAGE.encode(message), to, after_sync=not early))
 
-    patch.setattr(state.PbftState, "promise", propose_early)
+    patch.setattr(state.PbftState, "send_after_sync", propose_early)
 
 
 @mutant(

@@ -40,15 +40,15 @@ def lock_is_never_released(patch: pytest.MonkeyPatch) -> None:
         locked.setdefault((at.setup.me, certificate.height), certificate.link)
         honest(at, certificate)
 
-    def on_judged(at: state.PbftState, judged: api.Judged) -> None:
+    def on_validated(at: state.PbftState, judged: api.BlockValidated) -> None:
         height = at.blocks[judged.link].height
         if locked.get((at.setup.me, height), judged.link) != judged.link:
-            judged = replace(judged, verdict=api.Judgement.REFUSE)
+            judged = replace(judged, verdict=api.ValidationResult.REFUSE)
         honestly_judged(at, judged)
 
-    honest, honestly_judged = ordering._on_prepared, ordering.on_judged
+    honest, honestly_judged = ordering._on_prepared, ordering.on_validated
     patch.setattr(ordering, "_on_prepared", on_prepared)
-    patch.setattr(ordering, "on_judged", on_judged)
+    patch.setattr(ordering, "on_validated", on_validated)
 
 
 @mutant(play(test_read_index.test_a_liar_can_neither_hide_what_is_final_nor_pretend_a_height))

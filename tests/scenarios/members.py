@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Block, Engine, Judge, WorkWaiting
+from tallystick.consensus.api import Block, Engine, ValidateBlock, WorkWaiting
 from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.wire.ids import Link, NodeId
 from tests.unit.consensus.table import GENESIS
@@ -18,11 +18,11 @@ class Member:
     certificate: Certificate | None = None
     held: dict[Link, Block] = field(default_factory=dict)
     executed: set[Link] = field(default_factory=set)
-    parked: list[Judge] = field(default_factory=list)
+    parked: list[ValidateBlock] = field(default_factory=list)
     behind: Certificate | None = None
     steps: list[Step] = field(default_factory=list)
     alarms: list[str] = field(default_factory=list)
-    judged: list[Judge] = field(default_factory=list)
+    judged: list[ValidateBlock] = field(default_factory=list)
     pool: int = 0
     up: bool = True
     slow: bool = False

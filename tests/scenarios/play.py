@@ -29,7 +29,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tallystick.consensus.api import Judge, Judgement
+from tallystick.consensus.api import ValidateBlock, ValidationResult
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import expectations, lies
 from tests.scenarios.stage import ROUNDS_MAX, Answer, Broken, Stage, Wire, hold
@@ -297,7 +297,7 @@ class Play:
             self.stage.sync(node, int(rest[1]) if len(rest) > 1 else None)
 
     def do_judge(self, rest: list[str]) -> None:
-        verdict = None if rest[1] == "WAIT" else Judgement[rest[1]]
+        verdict = None if rest[1] == "WAIT" else ValidationResult[rest[1]]
         for node in who(rest[0], self.stage):
             self.verdicts[node, rest[2] if len(rest) > 2 else "*"] = verdict
 
@@ -341,9 +341,9 @@ class Play:
         else:
             self.stage.deliver(wire)
 
-    def _verdict(self, node: NodeId, judge: Judge) -> Answer:
+    def _verdict(self, node: NodeId, judge: ValidateBlock) -> Answer:
         name = self.stage.names.get(judge.block.link, "?")
-        default = self.verdicts.get((node, "*"), Judgement.AGREE)
+        default = self.verdicts.get((node, "*"), ValidationResult.AGREE)
         return self.verdicts.get((node, name), default)
 
     def _sent(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:

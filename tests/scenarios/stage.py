@@ -8,34 +8,37 @@ specification (`tests/spec`) with every statement, and to agreement with every f
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.api import (
     Anomaly,
     Behind,
     Block,
     BlockMade,
+    BlockValidated,
+    CacheBlock,
     CaughtUp,
     Effect,
     Engine,
     Event,
     Final,
-    Heard,
-    HoldBlock,
-    Judge,
-    Judged,
-    Judgement,
-    KeepBlock,
-    KeepGuard,
-    KeepRecord,
     MakeBlock,
-    Note,
+    MessageReceived,
     PeerDown,
     PeerUp,
+    PersistBlock,
+    PersistGuard,
+    PersistRecord,
     Restored,
-    Say,
+    SendMessage,
     Setup,
     Tick,
     Timing,
+    Trace,
+    ValidateBlock,
+    ValidationResult,
     ViewEntered,
 )
 from tallystick.consensus.pbft import Pbft
@@ -55,7 +58,7 @@ TIMING = Timing(view_timeout_ms=100, view_timeout_ms_max=800, idle_block_ms=5_00
 ROUNDS_MAX = 300
 """Messages that beget messages for longer than this never end."""
 
-Answer = Judgement | None
+Answer = ValidationResult | None
 
 
 class Stage:
@@ -86,7 +89,9 @@ class Stage:
         self.known: dict[Link, Block] = {}
         self.settled: dict[int, Link] = {}
         self.fetches = True
-        self.verdict: Callable[[NodeId, Judge], Answer] = lambda _, __: Judgement.AGREE
+        self.verdict: Callable[[NodeId, ValidateBlock], Answer] = lambda _, __: (
+            ValidationResult.AGREE
+        )
         self.on_sent: Callable[[NodeId, NodeId | None, bytes], None] = lambda *_: None
         self.asks_openly = asks_openly
         self.asked: list[Wire] = []
@@ -189,7 +194,7 @@ class Stage:
         while self.asked:
             wire = self.asked.pop(0)
             if wire.to in self.members and (wire.sender, wire.to) not in self.cut:
-                self._feed(wire.to, Heard(wire.sender, wire.data))
+                self._feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def _feed(self, node: int, event: Event) -> None:
         member, step = self.members[NodeId(node)], Step()
@@ -213,23 +218,23 @@ class Stage:
 
     def _one(self, member: Member, effect: Effect, step: Step) -> Event | None:
         match effect:
-            case Say():
-                if effect.promise:
+            case SendMessage():
+                if effect.after_sync:
                     step.promises.append(effect)
                 else:
                     self._post(member.node, effect.to, effect.message)
-            case KeepRecord(record):
+            case PersistRecord(record):
                 step.record = record
-            case KeepGuard(record):
+            case PersistGuard(record):
                 step.guard = record
-            case KeepBlock(block):
+            case PersistBlock(block):
                 member.held[block.link] = self.known[block.link] = block
                 step.kept.append(block)
-            case HoldBlock(block):
+            case CacheBlock(block):
                 member.held[block.link] = block
             case MakeBlock():
                 return self._make(member, effect)
-            case Judge():
+            case ValidateBlock():
                 return self._judge(member, effect)
             case Final(block, certificate):
                 return self._final(member, block, certificate, step)
@@ -243,7 +248,7 @@ class Stage:
                 member.parked.clear()
                 self.pools.view_entered(member.node)
                 return member.waiting
-            case Note(name, facts):
+            case Trace(name, facts):
                 self._noted(member.node, name, dict(facts))
             case _:
                 pass
@@ -267,7 +272,7 @@ class Stage:
         self.names[block.link], self.known[block.link] = name, block
         return block
 
-    def _judge(self, member: Member, judge: Judge) -> Judged | None:
+    def _judge(self, member: Member, judge: ValidateBlock) -> BlockValidated | None:
         member.held[judge.block.link] = judge.block
         member.judged.append(judge)
         verdict = self.verdict(member.node, judge)
@@ -285,14 +290,16 @@ class Stage:
             at = self.known.get(at.parent_link)
         return member.stands_on(link)
 
-    def _answer(self, member: Member, judge: Judge, verdict: Judgement) -> Judged:
+    def _answer(
+        self, member: Member, judge: ValidateBlock, verdict: ValidationResult
+    ) -> BlockValidated:
         link = judge.block.link
-        if verdict is Judgement.AGREE:
+        if verdict is ValidationResult.AGREE:
             hold(member.stands_on(link), f"{member.node} is asked to judge before the parent")
-            return Judged(judge.view, link, verdict, link)
-        return Judged(judge.view, link, verdict, Link(bytes(32)))
+            return BlockValidated(judge.view, link, verdict, link)
+        return BlockValidated(judge.view, link, verdict, Link(bytes(32)))
 
-    def answer(self, node: int, verdict: Judgement = Judgement.AGREE) -> None:
+    def answer(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
         """Answer what is parked."""
         member = self.members[NodeId(node)]
         parked, member.parked = member.parked, []
@@ -384,11 +391,11 @@ class Stage:
                 if say.to != member.node:
                     self._send(member.node, say.to, say.message)
             for say in step.promises:
-                self.feed(node, Heard(member.node, say.message))
+                self.feed(node, MessageReceived(member.node, say.message))
 
     def _post(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
         codec = PBFT_MESSAGE if self.kind == "pbft" else RAFT_MESSAGE
-        asks = isinstance(codec.decode(data), AskSigned | ShowSigned)
+        asks = isinstance(codec.decode(data), SignedStatementsRequest | SignedStatementsReply)
         if asks and to is not None and not self.asks_openly:
             self.asked.append(Wire(sender, to, data))
             return
@@ -410,7 +417,7 @@ class Stage:
         if not keep:
             self.wires.remove(wire)
         if wire.to in self.members and (wire.sender, wire.to) not in self.cut:
-            self.feed(wire.to, Heard(wire.sender, wire.data))
+            self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def separate(self, pairs: Collection[tuple[int, int]]) -> None:
         """Exactly these directed links are cut. Whoever loses a connection hears of it."""

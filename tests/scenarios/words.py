@@ -2,7 +2,11 @@
 
 from collections.abc import Mapping
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned, Statement
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+    Statement,
+)
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
 from tallystick.network.proofs.certificates import Certificate
@@ -50,22 +54,22 @@ def pbft_words(data: bytes, names: Names) -> str:
             return f"new-view view={view} from={signers} tip={certificate_words(tip, names)}"
         case pbft.Decided(certificate):
             return f"decided {certificate_words(certificate, names)}"
-        case pbft.Standing(_, view, active, height):
+        case pbft.StatusReport(_, view, active, height):
             return f"standing view={view} {'open' if active else 'left'} height={height}"
-        case pbft.AskBlock(link):
+        case pbft.BlockRequest(link):
             return f"ask-block {names.get(link, '?')}"
-        case pbft.GiveBlock(block):
+        case pbft.BlockResponse(block):
             return f"give-block {_block(block, names)}"
         case pbft.Disagree(_, view, height, proposed):
             return f"disagree view={view} height={height} {names.get(proposed, '?')}"
-        case AskSigned() | ShowSigned():
+        case SignedStatementsRequest() | SignedStatementsReply():
             return _signed_words(said, names)
         case _:
             raise AssertionError(f"no words for {said!r}")
 
 
-def _signed_words(said: AskSigned | ShowSigned, names: Names) -> str:
-    if isinstance(said, AskSigned):
+def _signed_words(said: SignedStatementsRequest | SignedStatementsReply, names: Names) -> str:
+    if isinstance(said, SignedStatementsRequest):
         return "ask-signed"
     held = ",".join(_statement(each, names) for each in said.statements)
     return f"show-signed {held or 'nothing'}"
@@ -79,19 +83,19 @@ def _statement(each: Statement, names: Names) -> str:
 def raft_words(data: bytes, names: Names) -> str:
     said: raft.Message = raft.MESSAGE.decode(data)
     match said:
-        case raft.AskVote(_, term, trial, last_term, last_height):
-            name = "pre-vote?" if trial else "vote?"
+        case raft.RequestVote(_, term, pre_vote, last_term, last_height):
+            name = "pre-vote?" if pre_vote else "vote?"
             return f"{name} term={term} last={last_term}/{last_height}"
-        case raft.GiveVote(_, term, trial, granted):
-            name = "pre-vote" if trial else "vote"
+        case raft.RequestVoteReply(_, term, pre_vote, granted):
+            name = "pre-vote" if pre_vote else "vote"
             return f"{name} term={term} {'yes' if granted else 'no'}"
-        case raft.Append(_, term, prev_height, prev_term, entries, commit):
+        case raft.AppendEntries(_, term, prev_height, prev_term, entries, commit):
             shown = [f"{row.term}:{_block(row.block, names)}" for row in entries]
             entries_shown = ",".join(each.split()[0] for each in shown) or "-"
             return f"append term={term} prev={prev_term}/{prev_height} entries={entries_shown} commit={commit}"
-        case raft.Acked(_, term, match):
+        case raft.AppendAck(_, term, match):
             return f"acked term={term} match={match}"
-        case raft.Nack(_, term, rejected, hint_height, hint_term):
+        case raft.AppendReject(_, term, rejected, hint_height, hint_term):
             return f"nack term={term} rejected={rejected} hint={hint_term}/{hint_height}"
         case raft.Declined(_, term, height, link):
             return f"declined term={term} height={height} {names.get(link, '?')}"
@@ -99,9 +103,9 @@ def raft_words(data: bytes, names: Names) -> str:
             return f"countersign term={term} height={height} {names.get(link, '?')}"
         case raft.Decided(certificate):
             return f"decided {certificate_words(certificate, names)}"
-        case raft.StandNow(_, term):
+        case raft.TimeoutNow(_, term):
             return f"stand-now term={term}"
-        case AskSigned() | ShowSigned():
+        case SignedStatementsRequest() | SignedStatementsReply():
             return _signed_words(said, names)
         case _:
             raise AssertionError(f"no words for {said!r}")

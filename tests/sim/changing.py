@@ -12,7 +12,7 @@ from random import Random
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import Proposal, Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
-from tallystick.consensus.raft.messages import Append
+from tallystick.consensus.raft.messages import AppendEntries
 from tallystick.network.proofs.certificates import faults_of
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.frames import Channel, pack
@@ -243,7 +243,7 @@ class Changing:
             return
         if self.plan.engine == "raft":
             append = RAFT_MESSAGE.decode(frame[1:])
-            if isinstance(append, Append) and append.entries:
+            if isinstance(append, AppendEntries) and append.entries:
                 self._proposed(host, append.epoch, append.entries[-1].block)
             return
         message = PBFT_MESSAGE.decode(frame[1:])

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
+    BlockResponse,
     Decided,
-    GiveBlock,
     Message,
     NewView,
     Proposal,
-    Standing,
+    StatusReport,
     ViewChange,
     Vote,
     epoch_of,
@@ -275,8 +275,8 @@ class Hostile:
             Decided(false),
             change,
             NewView(self.epoch, far, (change,), self.keys.sign(self.node, nothing)),
-            Standing(self.epoch, View(0), False, Height(0)),
-            GiveBlock(draw.randbytes(100)),
+            StatusReport(self.epoch, View(0), False, Height(0)),
+            BlockResponse(draw.randbytes(100)),
         )  # fmt: skip
         extra = [pack(Channel.CONSENSUS, MESSAGE.encode(draw.choice(messages)))]
         body = self.far_future()

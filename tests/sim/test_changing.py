@@ -12,7 +12,7 @@ from tallystick.consensus.accountability.guard import Guard
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
-from tallystick.consensus.raft.messages import AskVote
+from tallystick.consensus.raft.messages import RequestVote
 from tallystick.network.proofs.certificates import Certificate, CertVote
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.frames import Channel, pack
@@ -206,5 +206,5 @@ def vote(epoch: int) -> bytes:
 
 
 def ballot(epoch: int) -> bytes:
-    said = AskVote(Epoch(epoch), View(9), False, View(0), Height(0), Height(0), False)
+    said = RequestVote(Epoch(epoch), View(9), False, View(0), Height(0), Height(0), False)
     return pack(Channel.CONSENSUS, RAFT_MESSAGE.encode(said))

@@ -12,11 +12,11 @@ from tallystick.consensus.accountability.guard import GUARD_RECORD, Guard
 from tallystick.consensus.raft.elections import vote_statement
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Append,
-    AskVote,
+    AppendEntries,
     Countersignature,
-    GiveVote,
     Message,
+    RequestVote,
+    RequestVoteReply,
 )
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
@@ -127,7 +127,7 @@ def frame(message: Message) -> bytes:
 
 
 def gave(granted: bool = True) -> bytes:
-    return frame(GiveVote(EPOCH, TERM, False, granted))
+    return frame(RequestVoteReply(EPOCH, TERM, False, granted))
 
 
 def voter(candidate: int) -> bytes:
@@ -146,7 +146,7 @@ def appended() -> bytes:
 def with_leader() -> Ballots:
     """Member 0 of three has won term 3."""
     ballots = Ballots(3, 2)
-    ask = AskVote(EPOCH, TERM, False, View(0), Height(0), Height(0), False)
+    ask = RequestVote(EPOCH, TERM, False, View(0), Height(0), Height(0), False)
     ballots.leaves(0, None, frame(ask), voter(0), {})
     ballots.leaves(1, 0, gave(), voter(0), {})
     return ballots
@@ -167,7 +167,7 @@ def test_a_vote_that_is_not_durable_is_seen() -> None:
 
 
 def test_a_leader_needs_a_majority_and_stands_alone() -> None:
-    append = frame(Append(EPOCH, TERM, Height(0), View(0), (), Height(0), 0))
+    append = frame(AppendEntries(EPOCH, TERM, Height(0), View(0), (), Height(0), 0))
     with_leader().leaves(0, 1, append, None, {})
     with pytest.raises(Violation, match="I1"):
         Ballots(3, 2).leaves(0, 1, append, None, {})
@@ -178,7 +178,7 @@ def test_a_leader_needs_a_majority_and_stands_alone() -> None:
 
 
 def test_what_too_few_disks_have_is_neither_committed_nor_countersigned() -> None:
-    append = frame(Append(EPOCH, TERM, HEIGHT, TERM, (), HEIGHT, 0))
+    append = frame(AppendEntries(EPOCH, TERM, HEIGHT, TERM, (), HEIGHT, 0))
     vote = frame(Countersignature(EPOCH, TERM, HEIGHT, LINK, PARENT, bytes(64)))
     for sent, to in ((append, 1), (vote, None)):
         ballots = with_leader()

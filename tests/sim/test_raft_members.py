@@ -9,7 +9,7 @@ import pytest
 
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Append,
+    AppendEntries,
 )
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
@@ -25,7 +25,7 @@ from tests.sim.test_members import MemberPlay, SpareWorld
 SEEDS = (30_001, 30_003, 30_005, 30_006, 30_009, 30_010, 30_013, 30_017)
 
 
-def closes(append: Append) -> bool:
+def closes(append: AppendEntries) -> bool:
     last = describe(append.entries[-1].block)
     return last is not None and last.closes
 
@@ -40,7 +40,7 @@ class RaftWorld(SpareWorld):
         super()._send(host, to, frame)
         if self.kills_closer and frame[0] == Channel.CONSENSUS:
             said = MESSAGE.decode(frame[1:])
-            if isinstance(said, Append) and said.entries and closes(said):
+            if isinstance(said, AppendEntries) and said.entries and closes(said):
                 self.kills_closer = False
                 self.at(1, lambda: self.crash(host, 1_500))
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from tallystick.consensus.api import Block
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Acked,
-    Append,
-    AskVote,
+    AppendAck,
+    AppendEntries,
     Countersignature,
     Decided,
-    GiveVote,
+    RequestVote,
+    RequestVoteReply,
 )
 from tests.spec.pbft_witness import NotAllowed
 from tests.spec.raft_spec import Rules
@@ -54,14 +54,14 @@ class Witness:
         message = MESSAGE.decode(data)
         self.statements += 1
         match message:
-            case AskVote() if not message.trial:
+            case RequestVote() if not message.pre_vote:
                 self._asks[message.term, sender] = (message.last_term, message.last_height)
                 self._vote(message.term, sender, sender)
-            case GiveVote() if message.granted and not message.trial and to is not None:
+            case RequestVoteReply() if message.granted and not message.pre_vote and to is not None:
                 self._voted(sender, message.term, to)
-            case Append():
+            case AppendEntries():
                 self._appended(sender, message)
-            case Acked():
+            case AppendAck():
                 self._acknowledged(sender, message)
             case Countersignature():
                 self._countersigned(sender, message)
@@ -101,7 +101,7 @@ class Witness:
 
     # -- the log -------------------------------------------------------------------------------------------------------
 
-    def _appended(self, sender: int, append: Append) -> None:
+    def _appended(self, sender: int, append: AppendEntries) -> None:
         self._leads(sender, append.term)
         log = self._entries.setdefault(append.term, {})
         before = self._placed.get((append.prev_height, append.prev_term))
@@ -126,7 +126,7 @@ class Witness:
         enough = append.commit <= max(self._committed, default=committed)
         self._hold(enough, sender, f"says that {append.commit} is committed")
 
-    def _acknowledged(self, sender: int, acked: Acked) -> None:
+    def _acknowledged(self, sender: int, acked: AppendAck) -> None:
         term, match = acked.term, acked.match
         log = self._entries.setdefault(term, {})
         leader = self._leaders.get(term)

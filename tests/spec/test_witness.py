@@ -82,17 +82,17 @@ def test_a_raft_member_votes_once_per_term_and_acknowledges_what_was_sent() -> N
         witness.said(sender, raft.MESSAGE.encode(message), to)
 
     for candidate in (0, 1):
-        said(candidate, raft.AskVote(EPOCH, term, False, View(0), zero, zero, False))
-    said(2, raft.GiveVote(EPOCH, term, False, True), to=0)
+        said(candidate, raft.RequestVote(EPOCH, term, False, View(0), zero, zero, False))
+    said(2, raft.RequestVoteReply(EPOCH, term, False, True), to=0)
     with pytest.raises(NotAllowed, match="votes for"):
-        said(2, raft.GiveVote(EPOCH, term, False, True), to=1)
+        said(2, raft.RequestVoteReply(EPOCH, term, False, True), to=1)
     row = raft.LogEntry(term, ONE.data)
-    said(0, raft.Append(EPOCH, term, zero, View(0), (row,), zero, 0))
+    said(0, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
     with pytest.raises(NotAllowed, match="lead"):
-        said(1, raft.Append(EPOCH, term, zero, View(0), (row,), zero, 0))
-    said(2, raft.Acked(EPOCH, term, Height(1), 0, zero))
+        said(1, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
+    said(2, raft.AppendAck(EPOCH, term, Height(1), 0, zero))
     with pytest.raises(NotAllowed, match="nobody sent"):
-        said(2, raft.Acked(EPOCH, term, Height(2), 0, zero))
+        said(2, raft.AppendAck(EPOCH, term, Height(2), 0, zero))
 
 
 def test_the_simulator_asks_the_witness_about_every_statement() -> None:

@@ -94,7 +94,7 @@ class Batches:
             self._release(self.pool.assign(ids, digest), step)
             frame, readers = BODY_MESSAGE.encode(Forward(raws, wanted)), self._readers(ids)
             for to in (None,) if readers is None else sorted(readers - {self.pool.own}):
-                step.hearsay(Channel.BODIES, frame, to)
+                step.send(Channel.BODIES, frame, to)
             step.durable.received.append(ids)
 
     def _readers(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:

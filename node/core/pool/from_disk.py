@@ -45,7 +45,7 @@ class DiskIntake:
         good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
         if len(good) < len(verdicts):
             batches.forwarding.keep(origin.batch, len(verdicts) - len(good))
-            step.note("unreadable-kept", batch=origin.batch, count=len(verdicts) - len(good))
+            step.trace("unreadable-kept", batch=origin.batch, count=len(verdicts) - len(good))
         fresh = batches.unknown(good)
         if fresh:
             batches.add_stored(fresh, batches.pool.own, origin.batch)

@@ -97,12 +97,12 @@ class MemberIntake:
             rows[schema.BATCH + digest] = encode_bodies([body.raw for body in fresh])
             self.batches.add_stored(fresh, origin.sender, digest)
         if len(good) != len(verdicts):
-            step.note("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(good))
+            step.trace("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(good))
             # An honest validator verifies what it forwards, and an invalid transaction costs us as
             # much to verify as a valid one.
-            return step.note("peer-garbage", peer=origin.sender, reason="bad-bodies")
+            return step.trace("peer-garbage", peer=origin.sender, reason="bad-bodies")
         if len(timely) != len(good):
-            return step.note("too-far-bodies", sender=origin.sender, bad=len(good) - len(timely))
+            return step.trace("too-far-bodies", sender=origin.sender, bad=len(good) - len(timely))
         if origin.sign:
             seen = self.batches.pool.known(origin.forwarded)
             if seen.union([body.body_id for body in wanted]).issuperset(origin.forwarded):
@@ -134,11 +134,11 @@ class MemberIntake:
         raws, up_to = self.batches.pool.oldest(arrived_before, count)
         for at in range(0, len(raws), 4 * FLUSH_BODIES):
             forward = Forward(tuple(raws[at : at + 4 * FLUSH_BODIES]), sign=False)
-            step.hearsay(Channel.BODIES, BODY_MESSAGE.encode(forward), to)
+            step.send(Channel.BODIES, BODY_MESSAGE.encode(forward), to)
         for waiting in self.batches.pool.raises:
             if may_read(waiting.body.transaction, to):
                 alone = Forward((waiting.body.raw,), sign=False)
-                step.hearsay(Channel.BODIES, BODY_MESSAGE.encode(alone), to)
+                step.send(Channel.BODIES, BODY_MESSAGE.encode(alone), to)
         return up_to
 
     def _on_forward(
@@ -146,7 +146,7 @@ class MemberIntake:
     ) -> None:
         room = self.batches.pool.room_of(sender) - self._forwarded_by.get(sender, 0)
         if len(bodies) > room:
-            return step.note("peer-over-its-bound", sender=sender)
+            return step.trace("peer-over-its-bound", sender=sender)
         return self._begin_check(sender, bodies, body_ids(bodies), step, sign)
 
     def _begin_check(
@@ -192,4 +192,4 @@ class MemberIntake:
         self.batches.flush(0, step, force=True)
         digest = batch_digest(ids)
         held = Held(digest, self.batches.holding.signature(digest))
-        step.promise(Channel.BODIES, BODY_MESSAGE.encode(held), sender)
+        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(held), sender)

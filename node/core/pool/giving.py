@@ -34,7 +34,7 @@ def give(
     Duplicate ids are answered once, because 512 copies of a large transaction would be 4 MB.
     """
     if not allowance.may_have(to, now_ms):
-        return step.note("peer-asks-too-much", peer=to)
+        return step.trace("peer-asks-too-much", peer=to)
     have = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
     bodies = tuple(
         [each.body.raw for each in have if each is not None and may_read(each.body.transaction, to)]
@@ -42,7 +42,7 @@ def give(
     answer = BODY_MESSAGE.encode(GiveBodies(bodies))
     allowance.had(to, len(answer), now_ms)
     if bodies:
-        step.hearsay(Channel.BODIES, answer, to)
+        step.send(Channel.BODIES, answer, to)
     return None
 
 

@@ -98,7 +98,7 @@ class Intake:
             late = [each.body.body_id for each in pool.raises if _leads_to(each) <= level.number]
             for each in batches.remove(late, step):
                 submissions.tell(Answer("refused", each.body.body_id, RejectReason.WRONG_LEVEL))
-            step.note("level-raised", level=level.number, height=header.height)
+            step.trace("level-raised", level=level.number, height=header.height)
         pool.ripen(header.time_ms + ledger.genesis.parameters.max_validity_ms)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from tallystick.consensus.api import Engine, Unfair
+from tallystick.consensus.api import CensorshipDetected, Engine
 from tallystick.contracts.raising import ready_wanted
 from tallystick.network.wire.faults import invariant
 from tallystick.network.wire.ids import BodyId, Link, NodeId
@@ -109,7 +109,7 @@ class Raises:
         self._overdue = 0
         self.pool.put_back()
 
-    def overdue(self, engine: Engine, up: Collection[NodeId]) -> Unfair | None:
+    def overdue(self, engine: Engine, up: Collection[NodeId]) -> CensorshipDetected | None:
         """Return an event that tells the engine to replace a leader who has not proposed a pending
         upgrade, or None.
 
@@ -135,7 +135,7 @@ class Raises:
             able = [each for each in readers if each == self.pool.own or each in up]
             if not cannot or self.pool.own != min(able, default=None):
                 return None  # only one validator campaigns, to avoid a split vote
-        return Unfair(now.view, self.pool.bank_of(owed), cannot)
+        return CensorshipDetected(now.view, self.pool.bank_of(owed), cannot)
 
     def _owed_by(self, leader: NodeId) -> CheckedBody | None:
         """Return the protocol upgrade that `leader` has yet to propose, or None."""

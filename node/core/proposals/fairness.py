@@ -14,7 +14,7 @@ counted.
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Engine, Unfair
+from tallystick.consensus.api import CensorshipDetected, Engine
 from tallystick.contracts.machine import work_of
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
@@ -96,12 +96,12 @@ class Fairness:
         waiting = [self.pool.get(body_id) for body_id, _ in heads.values()]
         return sum(work_of(each.body.transaction) for each in waiting if each is not None)
 
-    def passed_over(self, served: dict[int, int], engine: Engine) -> Unfair | None:
+    def passed_over(self, served: dict[int, int], engine: Engine) -> CensorshipDetected | None:
         """Return a censorship event for the engine if a bank has been skipped too often, or None.
         Call this after the block's transactions have left the mempool.
         """
         bank = self.count(served)
-        return None if bank is None else Unfair(engine.status().view, bank)
+        return None if bank is None else CensorshipDetected(engine.status().view, bank)
 
     def count(self, served: dict[int, int]) -> int | None:
         """Update the unfair-block counts, and return a bank that has been skipped too often, or

@@ -12,7 +12,7 @@ voting belong to the consensus engine.
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Judge, Judged, Judgement
+from tallystick.consensus.api import BlockValidated, ValidateBlock, ValidationResult
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import VERSION, Header
 from tallystick.network.wire.faults import InvariantError
@@ -42,7 +42,7 @@ that a malicious validator cannot fill all of it.
 
 @dataclass(slots=True)
 class _Parked:
-    request: Judge
+    request: ValidateBlock
     data: BlockData
     ids: list[BodyId]
     first_seen_ms: int
@@ -72,13 +72,13 @@ class Judging:
     """The earliest time at which a transaction request is due."""
     _asked: int = 0
 
-    def judge(self, request: Judge, now_ms: int, step: Step) -> Judged | None:
+    def validate(self, request: ValidateBlock, now_ms: int, step: Step) -> BlockValidated | None:
         """Validate a proposed block and return the result. Return None if something is missing, in
         which case `retry` returns the result later.
         """
         link = request.block.link
         if link in self.ledger.layers:
-            return Judged(request.view, link, Judgement.AGREE, link)
+            return BlockValidated(request.view, link, ValidationResult.AGREE, link)
         parked = self._parked.get(link)
         if parked is None:
             data = content_of(request.block)
@@ -87,7 +87,7 @@ class Judging:
         self.hold(link, parked.data, needed=True)
         return self._try(link, now_ms, step)
 
-    def retry(self, now_ms: int, step: Step) -> list[Judged]:
+    def retry(self, now_ms: int, step: Step) -> list[BlockValidated]:
         """Retry the deferred validations, and return the results of those that can now complete."""
         answers = [self._try(link, now_ms, step) for link in list(self._parked)]
         return [answer for answer in answers if answer is not None]
@@ -151,35 +151,35 @@ class Judging:
 
     # -- Validation --------------------------------------------------------------------------------
 
-    def _try(self, link: Link, now_ms: int, step: Step) -> Judged | None:
+    def _try(self, link: Link, now_ms: int, step: Step) -> BlockValidated | None:
         parked = self._parked[link]
         parked.wake_ms = None
         if link in self.ledger.layers:
-            verdict, own = Judgement.AGREE, link
+            verdict, own = ValidationResult.AGREE, link
         else:
             told = self._verdict(link, parked, now_ms, step)
             if told is None:
                 return None
             verdict, own = told
         del self._parked[link]
-        return Judged(parked.request.view, link, verdict, own)
+        return BlockValidated(parked.request.view, link, verdict, own)
 
     def _verdict(
         self, link: Link, parked: _Parked, now_ms: int, step: Step
-    ) -> tuple[Judgement, Link] | None:
+    ) -> tuple[ValidationResult, Link] | None:
         if self._lacking.get(link):
             return None
         ledger, data, header = self.ledger, parked.data, parked.data.header
         parent = Link(header.parent_link)
         if not self._well_formed(header) or len(set(parked.ids)) != len(parked.ids):
-            return Judgement.REFUSE, link
+            return ValidationResult.REFUSE, link
         if not self.stand_on(parent, now_ms, step):
             return None
         parent_height, parent_time_ms = ledger.parent_of(parent)
         if header.epoch != ledger.epoch_after(parent):
-            return Judgement.REFUSE, link  # its parent closes an epoch and is not final yet
+            return ValidationResult.REFUSE, link  # its parent closes an epoch and is not final yet
         if header.height != parent_height + 1 or header.time_ms < parent_time_ms:
-            return Judgement.REFUSE, link
+            return ValidationResult.REFUSE, link
         if parked.request.fresh:
             parameters = ledger.genesis.parameters
             clock, final_ms = self.clock, ledger.time_ms
@@ -189,23 +189,23 @@ class Judging:
                 return None
             age = parked.request.view_age
             if too_late(header.time_ms, clock.at(parked.first_seen_ms), age, parameters):
-                return Judgement.REFUSE, link
+                return ValidationResult.REFUSE, link
         bodies = self._bodies(link, parked.ids, now_ms)
         if bodies is None:
             return None
         fault = ledger.block_fault(parent, header.time_ms, bodies)
         if fault is not None:
-            step.note("invalid-block", height=header.height, reason=fault.code)
-            return Judgement.REFUSE, link
+            step.trace("invalid-block", height=header.height, reason=fault.code)
+            return ValidationResult.REFUSE, link
         layer = self._execute(parent, data, bodies, step)
         if layer is None:
-            return Judgement.DISAGREE, Link(bytes(32))
+            return ValidationResult.DISAGREE, Link(bytes(32))
         if layer.link == link:
             self.pool.claim(parked.ids)
-            return Judgement.AGREE, link
+            return ValidationResult.AGREE, link
         if layer.header != header:
-            return Judgement.REFUSE, link
-        return Judgement.DISAGREE, layer.link
+            return ValidationResult.REFUSE, link
+        return ValidationResult.DISAGREE, layer.link
 
     def _well_formed(self, header: Header) -> bool:
         ledger = self.ledger
@@ -225,7 +225,7 @@ class Judging:
                 parent, data.header.time_ms, NodeId(data.header.proposer), bodies
             )
         except InvariantError as error:
-            step.note("poison-block", height=data.header.height, error=str(error))
+            step.trace("poison-block", height=data.header.height, error=str(error))
             return None
 
     def _bodies(self, link: Link, ids: list[BodyId], now_ms: int) -> list[CheckedBody] | None:

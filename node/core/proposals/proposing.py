@@ -47,7 +47,7 @@ class Proposing:
         try:
             layer = ledger.execute(parent, time_ms, self.me, bodies)
         except InvariantError as error:
-            step.note("poison-block", height=wish.height, error=str(error))
+            step.trace("poison-block", height=wish.height, error=str(error))
             return None
         return api.BlockMade(parent, block_of(layer.data()), len(taken))
 

@@ -38,10 +38,10 @@ def ask_for_missing(
     if wants is not None:
         peer, ids, links = wants
         if ids:
-            step.hearsay(Channel.BODIES, BODY_MESSAGE.encode(AskBodies(ids)), peer)
+            step.send(Channel.BODIES, BODY_MESSAGE.encode(AskBodies(ids)), peer)
         for link in links:
-            step.hearsay(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(AskBlockData(link)), peer)
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(AskBlockData(link)), peer)
     if catch_up.wants:
         asked = catch_up.ask(now_ms, peers.sources)
         if asked is not None:
-            step.hearsay(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])

@@ -139,7 +139,7 @@ class Checkpoints:
         is durable by the end of this step.
         """
         if self._own is not None and peer in self._ledger.members:
-            step.promise(Channel.CHECKPOINTS, SHARE.encode(self._own), peer)
+            step.send_after_sync(Channel.CHECKPOINTS, SHARE.encode(self._own), peer)
 
     # -- Rounds ------------------------------------------------------------------------------------
 
@@ -181,7 +181,7 @@ class Checkpoints:
         encoded = SHARE.encode(share)
         self._own = share
         step.pairs[schema.CHECKPOINT_SAID] = encoded
-        step.promise(Channel.CHECKPOINTS, encoded)
+        step.send_after_sync(Channel.CHECKPOINTS, encoded)
         # A certified block stays final even if our disk loses it, so our own share may count before
         # it is durable.
         round_.shares[self._voter.node] = share
@@ -193,12 +193,12 @@ class Checkpoints:
             return
         round_.heard.add(peer)
         if share.statement != round_.statement:
-            step.note("checkpoint-differs", peer=peer, height=round_.statement.height)
+            step.trace("checkpoint-differs", peer=peer, height=round_.statement.height)
             return
         key = self._ledger.members.vote_keys[peer]
         text = share.statement.head(self._ledger.genesis).text().encode()
         if not self._verify(key, text, share.note_signature):
-            step.note("peer-garbage", peer=peer, reason="BAD_SIGNATURE")
+            step.trace("peer-garbage", peer=peer, reason="BAD_SIGNATURE")
             return
         round_.shares[peer] = share
         self._complete(round_, step)
@@ -234,7 +234,7 @@ class Checkpoints:
         if height > self._newest:
             self._newest = height
             step.pairs[schema.CHECKPOINT_NEWEST] = height.to_bytes(8, "big")
-        step.note("checkpoint", height=height, signers=len(lines))
+        step.trace("checkpoint", height=height, signers=len(lines))
         return None
 
     def _sort_out(self, round_: _Round, step: Step) -> None:
@@ -248,7 +248,7 @@ class Checkpoints:
                     "this node's own checkpoint share has an invalid signature",
                 )
                 del round_.shares[member]
-                step.note("peer-garbage", peer=member, reason="BAD_SIGNATURE")
+                step.trace("peer-garbage", peer=member, reason="BAD_SIGNATURE")
 
     # -- Queries -----------------------------------------------------------------------------------
 

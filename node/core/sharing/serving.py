@@ -63,10 +63,10 @@ class Served:
         if isinstance(asked, AskHorizon | AskOutlines | AskState):
             found = self.snapshots.answer(asked, peer, ledger, now_ms, catch_up.RUN_BYTES_MAX)
             if found is None:
-                return step.note("peer-asks-too-much", peer=peer)
+                return step.trace("peer-asks-too-much", peer=peer)
             return _give(CATCH_UP_MESSAGE.encode(found), peer, step)
         if not self.allowance.may_have(peer, now_ms):
-            return step.note("peer-asks-too-much", peer=peer)
+            return step.trace("peer-asks-too-much", peer=peer)
         if isinstance(asked, AskBlocks):
             answer = CATCH_UP_MESSAGE.encode(serve(ledger, asked.height))
         elif isinstance(asked, AskBlockData):
@@ -83,8 +83,8 @@ class Served:
 def _give(answer: bytes, peer: NodeId, step: Step) -> None:
     """Send a response, unless it exceeds the maximum frame size."""
     if len(answer) > payload_bytes_max(Channel.CATCH_UP):
-        return step.note("answer-too-large", peer=peer, bytes=len(answer))
-    return step.hearsay(Channel.CATCH_UP, answer, peer)
+        return step.trace("answer-too-large", peer=peer, bytes=len(answer))
+    return step.send(Channel.CATCH_UP, answer, peer)
 
 
 def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:

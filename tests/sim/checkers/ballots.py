@@ -18,11 +18,11 @@ from tallystick.consensus.accountability.guard import (
 from tallystick.consensus.raft.elections import vote_statement
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Acked,
-    Append,
-    AskVote,
+    AppendAck,
+    AppendEntries,
     Countersignature,
-    GiveVote,
+    RequestVote,
+    RequestVoteReply,
 )
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
@@ -88,15 +88,15 @@ class Ballots:
             return
         message = MESSAGE.decode(frame[1:])
         match message:
-            case AskVote(trial=False):
+            case RequestVote(pre_vote=False):
                 self._votes(signer, message.term, signer, durable)
-            case GiveVote(trial=False, granted=True):
+            case RequestVoteReply(pre_vote=False, granted=True):
                 if to is None:
                     raise Violation("I1", f"member {signer} gives its vote to everybody")
                 self._votes(signer, message.term, to, durable)
-            case Acked():
+            case AppendAck():
                 self._is_no_older(signer, message.term, "acknowledges")
-            case Append():
+            case AppendEntries():
                 self._leads(signer, message, final_links)
             case Countersignature():
                 self._countersigns(signer, message, durable, final_links)
@@ -124,7 +124,7 @@ class Ballots:
         hold(term >= known, "I5", f"member {member} {what} in term {term}, after term {known}")
         self.promised[member] = term
 
-    def _leads(self, leader: int, append: Append, final: dict[int, bytes]) -> None:
+    def _leads(self, leader: int, append: AppendEntries, final: dict[int, bytes]) -> None:
         term = append.term
         known = self.leaders.setdefault(term, leader)
         hold(known == leader, "I1", f"members {known} and {leader} both lead term {term}")

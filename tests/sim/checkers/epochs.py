@@ -15,11 +15,11 @@ from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import epoch_of as pbft_epoch_of
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import (
-    Acked,
-    Append,
-    AskVote,
+    AppendAck,
+    AppendEntries,
     Countersignature,
-    GiveVote,
+    RequestVote,
+    RequestVoteReply,
 )
 from tallystick.consensus.raft.messages import epoch_of as raft_epoch_of
 from tallystick.network.proofs.certificates import (
@@ -234,13 +234,15 @@ class BallotsByEpoch(ByEpoch[Ballots]):
 
     def _said(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
         message = RAFT_MESSAGE.decode(payload)
-        if isinstance(message, Append):
+        if isinstance(message, AppendEntries):
             self.again += sum(entry.carried for entry in message.entries)
-        speaks = isinstance(message, AskVote | GiveVote | Append | Acked | Countersignature)
+        speaks = isinstance(
+            message, RequestVote | RequestVoteReply | AppendEntries | AppendAck | Countersignature
+        )
         # A trial promises nothing, so it may leave before the turn of its epoch is durable, and a crash takes both back.
-        trial = isinstance(message, AskVote | GiveVote) and message.trial
-        refused = isinstance(message, GiveVote) and not message.granted
-        return raft_epoch_of(message), speaks, speaks and not trial and not refused
+        pre_vote = isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote
+        refused = isinstance(message, RequestVoteReply) and not message.granted
+        return raft_epoch_of(message), speaks, speaks and not pre_vote and not refused
 
     def nothing_lost(self, final: dict[int, bytes]) -> None:
         for each in self.seen.values():

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from tallystick.consensus.accountability.guard import GUARD_RECORD, Guard
 from tallystick.consensus.accountability.rollback_check import (
-    AskSigned,
-    ShowSigned,
+    SignedStatementsReply,
+    SignedStatementsRequest,
     Statement,
     knows,
 )
@@ -93,7 +93,7 @@ class SetBack:
     def _raft(payload: bytes) -> tuple[int, str] | None:
         """Before its peers have answered it says nothing at all, but what they ask and answer."""
         message = RAFT_MESSAGE.decode(payload)
-        if isinstance(message, AskSigned | ShowSigned):
+        if isinstance(message, SignedStatementsRequest | SignedStatementsReply):
             return None
         return raft_epoch_of(message), type(message).__name__
 

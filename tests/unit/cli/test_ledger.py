@@ -325,7 +325,7 @@ def test_a_start_on_a_damaged_ledger_ends_with_the_sentence_that_leads_on(
     grounds: Grounds, data: Path
 ) -> None:
     damage(grounds.member, schema.FINAL, (2).to_bytes(8, "big") + bytes(32))
-    with pytest.raises(OperationalError, match="`tallystick ledger verify` names the record"):
+    with pytest.raises(OperationalError, match="`tallystick ledger verify` to find"):
         compose_node(load_config(grounds.member))
     assert document("repair", "--config", grounds.member)["repaired"]
     assert document("verify", "--config", grounds.member)["sound"]

@@ -46,7 +46,9 @@ def test_a_spare_has_keys_of_its_own_and_its_members_settings(old: NodeConfig) -
     keys = [each.source.parent / "keys" / "storage.key" for each in (old, config)]
     assert keys[0].read_bytes() != keys[1].read_bytes()
     composed = compose_node(replace(config, api_port=0))
-    assert composed.driver.status().waiting_for == "an epoch that names member 501"
+    assert (
+        composed.driver.status().waiting_for == "an epoch whose validator set includes member 501"
+    )
 
 
 def test_a_lost_disk_leaves_a_spare_that_says_what_is_still_to_be_put_back(tmp_path: Path) -> None:

@@ -29,6 +29,6 @@ def broken_in(state: PbftState) -> list[str]:
         or (last is not None and last[0] == max(prepares)),
         "the head is not below our last prepare": None in (last, head) or last[0] <= head[0],
         "only a leader makes blocks": state.making is None or state.leads,
-        "a proposal is judged": state.judging is None or state.judging in proposals.values(),
+        "a proposal is judged": state.validating is None or state.validating in proposals.values(),
     }  # fmt: skip
     return [name for name, well in holds.items() if not well]

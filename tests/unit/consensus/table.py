@@ -12,16 +12,19 @@ from typing import TypeVar
 from msgspec import msgpack
 
 from tallystick.consensus import api
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.api import (
     Block,
-    Judge,
-    Judged,
-    Judgement,
+    BlockValidated,
     Restored,
-    Say,
+    SendMessage,
     Setup,
     Timing,
+    ValidateBlock,
+    ValidationResult,
 )
 from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.pbft.messages import (
@@ -102,7 +105,7 @@ class Seat:
     chain: list[Link] = field(default_factory=list)
     """Final links from height 1 on."""
     behind: list[Certificate] = field(default_factory=list)
-    judged: list[Judge] = field(default_factory=list)
+    judged: list[ValidateBlock] = field(default_factory=list)
     alarms: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -119,7 +122,9 @@ class Table:
         self.asks_at_once = True
         """Who starts hears at once what its key has signed; a test of that very question puts it onto the wire."""
         self.asked: list[tuple[NodeId, NodeId, bytes]] = []
-        self.verdict: Callable[[NodeId, Judge], Judgement | None] = lambda _, __: Judgement.AGREE
+        self.verdict: Callable[[NodeId, ValidateBlock], ValidationResult | None] = lambda _, __: (
+            ValidationResult.AGREE
+        )
         """What an owner answers; None: nothing yet."""
         self.fetches = True
         """Whoever is behind gets the blocks at once; a test may hold them back and call `catch_up`."""
@@ -164,7 +169,7 @@ class Table:
         seen = self._hear(node, event)
         while self.asked:
             sender, to, message = self.asked.pop(0)
-            self._hear(to, api.Heard(sender, message))
+            self._hear(to, api.MessageReceived(sender, message))
         return seen
 
     def _hear(self, node: int, event: api.Event) -> list[api.Effect]:
@@ -184,45 +189,49 @@ class Table:
     def _carry_out(self, seat: Seat, effect: api.Effect) -> api.Event | None:
         disk = seat.disk
         match effect:
-            case Say():
+            case SendMessage():
                 self._say(seat.node, effect)
-            case api.KeepRecord(record):
+            case api.PersistRecord(record):
                 disk.record = record
-            case api.KeepGuard(record):
+            case api.PersistGuard(record):
                 disk.guard = record
-            case api.KeepBlock(block):
+            case api.PersistBlock(block):
                 disk.blocks[block.link] = self.known[block.link] = block
             case api.MakeBlock(height, parent, _):
                 self.made += 1
                 block = make_block(height, parent, f"b{self.made}")
                 return api.BlockMade(parent, block, 1)
-            case Judge():
+            case ValidateBlock():
                 seat.judged.append(effect)
                 verdict = self.verdict(seat.node, effect)
                 if verdict is not None:
-                    return Judged(effect.view, effect.block.link, verdict, effect.block.link)
+                    return BlockValidated(
+                        effect.view, effect.block.link, verdict, effect.block.link
+                    )
             case api.Final(block, certificate):
                 self._final(seat, block, certificate)
             case api.Behind(certificate):
                 return self._behind(seat, certificate)
             case api.Anomaly(sentence, _):
                 seat.alarms.append(sentence)
-            case api.Note(name, _):
+            case api.Trace(name, _):
                 seat.notes.append(name)
             case _:
                 pass
         return None
 
-    def _say(self, sender: NodeId, said: Say) -> None:
+    def _say(self, sender: NodeId, said: SendMessage) -> None:
         if said.to is not None:
             targets = [said.to]
         else:
             targets = [node for node in self.seats if node != sender]
-        if self.asks_at_once and isinstance(MESSAGE.decode(said.message), AskSigned | ShowSigned):
+        if self.asks_at_once and isinstance(
+            MESSAGE.decode(said.message), SignedStatementsRequest | SignedStatementsReply
+        ):
             self.asked.extend((sender, to, said.message) for to in targets)
             return
         self.wire.extend((sender, to, said.message) for to in targets)
-        if said.promise:
+        if said.after_sync:
             self.wire.append((sender, sender, said.message))
 
     def _final(self, seat: Seat, block: Block, certificate: Certificate) -> None:
@@ -265,7 +274,7 @@ class Table:
             rounds -= 1
             sender, to, message = self.wire.pop(0)
             if sender == to or rule(sender, to, MESSAGE.decode(message)):
-                self.hear(to, api.Heard(sender, message))
+                self.hear(to, api.MessageReceived(sender, message))
 
     def said(self, kind: type[M], sender: int | None = None) -> list[M]:
         """Messages of one kind that are on the wire, each once."""
@@ -323,8 +332,8 @@ def signed_vote(
     return Vote(phase, Epoch(0), View(view), Height(height), link, parent, signature)
 
 
-def heard(sender: int, message: Message) -> api.Heard:
-    return api.Heard(NodeId(sender), MESSAGE.encode(message))
+def heard(sender: int, message: Message) -> api.MessageReceived:
+    return api.MessageReceived(NodeId(sender), MESSAGE.encode(message))
 
 
 def only(*kinds: type) -> Rule:

@@ -12,7 +12,7 @@ from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.pbft.messages import (
     Decided,
     Proposal,
-    Standing,
+    StatusReport,
     ViewChange,
     Vote,
     epoch_of,
@@ -119,7 +119,7 @@ def test_a_hostile_leaders_child_of_the_last_block_is_not_even_judged(final: boo
     for node in (1, 2, 3):
         judged = len(table.seats[NodeId(node)].judged)
         seen = table.hear(node, heard(0, child_of_the_last(table)))
-        assert not [each for each in seen if isinstance(each, api.Say)]
+        assert not [each for each in seen if isinstance(each, api.SendMessage)]
         assert len(table.seats[NodeId(node)].judged) == judged
 
 
@@ -246,7 +246,7 @@ def test_a_later_epoch_is_a_hint_and_an_earlier_one_is_silence() -> None:
     table.finish()
     table.turn(0)
     for epoch, told in ((0, []), (2, [api.EpochAhead(NodeId(2))])):
-        standing = Standing(Epoch(epoch), View(5), True, Height(9))
+        standing = StatusReport(Epoch(epoch), View(5), True, Height(9))
         assert table.hear(0, heard(2, standing)) == told
     final = table.seats[NodeId(0)].disk.final
     assert final is not None

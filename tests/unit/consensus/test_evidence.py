@@ -48,7 +48,7 @@ class Court(Table):
         super().__init__()
 
     def _carry_out(self, seat: object, effect: api.Effect) -> api.Event | None:
-        if isinstance(effect, api.Convict):
+        if isinstance(effect, api.ReportEvidence):
             evidence = EVIDENCE.decode(effect.evidence)
             self._checked_again(evidence, keys_of(self.members)[evidence.signer])
             self.found.setdefault(seat.node, []).append(evidence)  # type: ignore[attr-defined]
@@ -214,7 +214,7 @@ def test_no_history_of_honest_members_convicts_one_of_them(seed: int) -> None:
             case 4 if court.wire:
                 _, to, message = draw.choice(court.wire)
                 sender = next(s for s, t, m in court.wire if (t, m) == (to, message))
-                court.hear(to, api.Heard(sender, message))
+                court.hear(to, api.MessageReceived(sender, message))
             case _:
                 lost = draw.random() * 0.5
                 court.deliver(lambda _, __, ___, lost=lost: draw.random() > lost, rounds=12)  # type: ignore[misc]
@@ -239,7 +239,7 @@ def _lie(court: Court, draw: Random, hostile: int) -> None:
             change = replace(change_of(hostile, view + 1, None), signer=framed)
             court.hear(to, heard(hostile, change))
         case 2:
-            court.hear(to, api.Heard(NodeId(hostile), MESSAGE.encode(vote)))
+            court.hear(to, api.MessageReceived(NodeId(hostile), MESSAGE.encode(vote)))
         case _:
             court.hear(to, heard(hostile, proposal_of(hostile, view, str(draw.randrange(3)))))
     assert isinstance(vote, Vote)

@@ -3,8 +3,8 @@
 import pytest
 
 from tallystick.consensus import api
-from tallystick.consensus.api import Judge, Judgement
-from tallystick.consensus.pbft.messages import MESSAGE, Proposal, Standing, Vote
+from tallystick.consensus.api import ValidateBlock, ValidationResult
+from tallystick.consensus.pbft.messages import MESSAGE, Proposal, StatusReport, Vote
 from tallystick.consensus.pbft.ordering import EMPTY_AFTER_FAILED_VIEWS
 from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, VIEWS_AHEAD_MAX
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
@@ -164,16 +164,16 @@ def test_a_stash_takes_only_from_the_leader_and_only_what_a_pipeline_holds() -> 
 def test_a_stranger_is_not_heard() -> None:
     table = Table(4)
     effects = table.hear(1, heard(9, proposal(0, 0, make_block(1, GENESIS, "a"))))
-    assert [effect.name for effect in effects if isinstance(effect, api.Note)] == ["stranger"]
+    assert [effect.name for effect in effects if isinstance(effect, api.Trace)] == ["stranger"]
     assert table.said(Vote, 1) == []
 
 
 def test_garbage_is_noted_with_its_sender_and_changes_nothing() -> None:
     table = Table(4)
-    good = MESSAGE.encode(Standing(Epoch(0), View(0), True, Height(0)))
+    good = MESSAGE.encode(StatusReport(Epoch(0), View(0), True, Height(0)))
     for junk in (b"", b"\x90", b"\xff" * 40, good[:-1], good + b"\x00"):
-        effects = table.hear(1, api.Heard(NodeId(2), junk))
-        assert [(e.name, e.facts["sender"]) for e in effects if isinstance(e, api.Note)] == [("garbage", 2)]  # fmt: skip
+        effects = table.hear(1, api.MessageReceived(NodeId(2), junk))
+        assert [(e.name, e.facts["sender"]) for e in effects if isinstance(e, api.Trace)] == [("garbage", 2)]  # fmt: skip
     table.work()
     table.deliver()
     assert min(table.heights()) >= 1
@@ -233,7 +233,7 @@ def test_a_member_counts_its_own_vote_only_when_it_hears_it_itself() -> None:
         table.hear(3, heard(signer, signed_vote(signer, Phase.PREPARE, 0, 1, block.link, GENESIS)))
     assert Height(1) not in table.engine(3)._state.prepared
     own = [m for s, to, m in table.wire if s == to == 3]
-    table.hear(3, api.Heard(NodeId(3), own[0]))
+    table.hear(3, api.MessageReceived(NodeId(3), own[0]))
     assert Height(1) in table.engine(3)._state.prepared
 
 
@@ -242,12 +242,12 @@ def test_a_member_counts_its_own_vote_only_when_it_hears_it_itself() -> None:
 
 def test_a_refused_block_gets_no_vote_and_the_view_is_left() -> None:
     table = Table(4)
-    table.verdict = lambda node, _: Judgement.REFUSE if node != 0 else Judgement.AGREE
+    table.verdict = lambda node, _: ValidationResult.REFUSE if node != 0 else ValidationResult.AGREE
     table.work()
     table.deliver()
     assert table.heights() == [0] * 4
     assert table.said(Vote) == []
-    table.verdict = lambda _, __: Judgement.AGREE
+    table.verdict = lambda _, __: ValidationResult.AGREE
     table.run(400)
     assert min(table.heights()) >= 1
     assert table.engine(1).status().view >= 1
@@ -255,14 +255,18 @@ def test_a_refused_block_gets_no_vote_and_the_view_is_left() -> None:
 
 def test_f_plus_1_disagreements_are_an_alarm_and_one_is_none() -> None:
     table = Table(4)
-    table.verdict = lambda node, _: Judgement.DISAGREE if node == 3 else Judgement.AGREE
+    table.verdict = lambda node, _: (
+        ValidationResult.DISAGREE if node == 3 else ValidationResult.AGREE
+    )
     table.work()
     table.deliver()
     assert [seat.alarms for seat in table.seats.values()] == [[]] * 4
     assert table.heights()[:3] == [1, 1, 1]
 
     table = Table(4)
-    table.verdict = lambda node, _: Judgement.DISAGREE if node > 1 else Judgement.AGREE
+    table.verdict = lambda node, _: (
+        ValidationResult.DISAGREE if node > 1 else ValidationResult.AGREE
+    )
     table.work()
     table.deliver()
     assert all(seat.alarms for seat in table.seats.values())
@@ -278,7 +282,9 @@ def test_a_prepared_tip_that_f_plus_1_execute_differently_stops_the_network() ->
     table.work()
     table.deliver(lambda _, __, message: not is_commit(message))
     table.lose()
-    table.verdict = lambda node, _: Judgement.DISAGREE if node > 1 else Judgement.AGREE
+    table.verdict = lambda node, _: (
+        ValidationResult.DISAGREE if node > 1 else ValidationResult.AGREE
+    )
     table.run(600)
     stopped = [table.engine(node)._state.halted for node in range(4)]
     assert any(stopped)
@@ -297,7 +303,7 @@ def test_after_some_failed_views_leaders_propose_empty_blocks() -> None:
         return original(seat, effect)  # type: ignore[arg-type]
 
     table._carry_out = carry_out  # type: ignore[method-assign]
-    table.verdict = lambda _, __: Judgement.REFUSE
+    table.verdict = lambda _, __: ValidationResult.REFUSE
     table.work()
     table.run(3_000)
     assert not wishes[0]
@@ -308,13 +314,13 @@ def test_after_some_failed_views_leaders_propose_empty_blocks() -> None:
 def test_a_block_that_is_fetched_while_it_is_judged_leaves_the_way_free() -> None:
     """Its answer never comes; the member must go on voting for the next one."""
     table = Table(4)
-    held: list[Judge] = []
+    held: list[ValidateBlock] = []
 
-    def slow(node: NodeId, judge: Judge) -> Judgement | None:
+    def slow(node: NodeId, judge: ValidateBlock) -> ValidationResult | None:
         if node == 3 and not held:
             held.append(judge)
             return None
-        return Judgement.AGREE
+        return ValidationResult.AGREE
 
     table.verdict = slow
     table.fetches = False

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.consensus import api
-from tallystick.consensus.pbft.messages import AskIndex, Message, ShowIndex, ViewChange
+from tallystick.consensus.pbft.messages import Message, ReadIndexReply, ReadIndexRequest, ViewChange
 from tallystick.consensus.pbft.read_index import ROUNDS_MAX
 from tallystick.consensus.pbft.view_change import signed_change
 from tallystick.network.proofs.certificates import Certificate
@@ -22,8 +22,8 @@ def index_of(table: Table, node: int, round_: int, *answers: tuple[int, Message]
     return found[0] if found else None
 
 
-def shows(round_: int, shown: Certificate | None) -> ShowIndex:
-    return ShowIndex(Epoch(0), round_, shown)
+def shows(round_: int, shown: Certificate | None) -> ReadIndexReply:
+    return ReadIndexReply(Epoch(0), round_, shown)
 
 
 def final_at_one() -> Table:
@@ -43,11 +43,11 @@ def test_a_block_that_is_final_at_one_member_is_in_every_quorums_answers(silent:
     known = table.hear(3, api.ReadIndex(7))
     for sender, to, message in list(table.wire):
         if silent not in (sender, to):
-            table.hear(to, api.Heard(sender, message))
+            table.hear(to, api.MessageReceived(sender, message))
     answers = [(sender, to, message) for sender, to, message in table.wire if to == 3]
     for sender, _, message in answers:
         if sender != silent:
-            known += table.hear(3, api.Heard(sender, message))
+            known += table.hear(3, api.MessageReceived(sender, message))
     assert [each.index for each in known if isinstance(each, api.IndexKnown)] == [1]
 
 
@@ -81,8 +81,8 @@ def test_rounds_that_nobody_answers_are_bounded() -> None:
 def test_a_question_of_another_epoch_is_not_answered() -> None:
     table = Table(4)
     table.lose()
-    table.hear(0, heard(1, AskIndex(Epoch(1), 3)))
-    assert not table.said(ShowIndex)
+    table.hear(0, heard(1, ReadIndexRequest(Epoch(1), 3)))
+    assert not table.said(ReadIndexReply)
 
 
 def test_what_a_reader_learns_of_a_final_block_is_news_to_the_node_itself() -> None:

@@ -6,7 +6,11 @@ import pytest
 
 from tallystick.consensus import api
 from tallystick.consensus.accountability.guard import COMMIT, PREPARE, VIEW_CHANGE, Guard
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned, Statement
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+    Statement,
+)
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, Proposal, ViewChange, Vote
 from tallystick.consensus.stalls import Phase
 from tallystick.network.proofs.evidence import Kind, about_block
@@ -54,9 +58,9 @@ def signed_by(table: Table, node: int) -> list[object]:
     return [each for kind in SIGNED for each in table.said(kind, node)]
 
 
-def answer(table: Table, node: int, *statements: Statement) -> ShowSigned:
-    asked = table.said(AskSigned, node)[0]
-    return ShowSigned(Epoch(0), asked.round, statements)
+def answer(table: Table, node: int, *statements: Statement) -> SignedStatementsReply:
+    asked = table.said(SignedStatementsRequest, node)[0]
+    return SignedStatementsReply(Epoch(0), asked.round, statements)
 
 
 def statement(signer: int, phase: VotePhase, view: int, height: int, link: Link) -> Statement:
@@ -105,7 +109,7 @@ def test_nothing_is_signed_before_one_less_than_a_quorum_have_answered(
         assert status.waiting.phase is Phase.ROLLBACK_CHECK
         assert status.waiting.needed == needed - count + 1
         assert peer in status.waiting.awaited
-        assert "asking peers what this key has signed" in status.waiting.unblocks
+        assert "rollback check replies" in status.waiting.unblocks
         table.hear(1, heard(peer, answer(table, 1)))
     assert [vote.link for vote in table.said(Vote, 1)] == [block.link]
     assert table.engine(1).status().waiting.phase is not Phase.ROLLBACK_CHECK
@@ -129,8 +133,8 @@ def test_the_same_peer_twice_an_earlier_start_and_oneself_do_not_count() -> None
     assert table.engine(1).status().waiting.phase is not Phase.ROLLBACK_CHECK
 
 
-def replace_round(shown: ShowSigned, round_: int) -> ShowSigned:
-    return ShowSigned(shown.epoch, round_, shown.statements)
+def replace_round(shown: SignedStatementsReply, round_: int) -> SignedStatementsReply:
+    return SignedStatementsReply(shown.epoch, round_, shown.statements)
 
 
 def test_a_network_that_starts_together_does_not_wait_for_itself() -> None:
@@ -171,7 +175,7 @@ def test_a_lost_question_is_asked_again_and_the_clock_does_not_spin() -> None:
     assert table.engine(1).deadline_ms > table.now_ms
     table.now_ms = table.engine(1).deadline_ms
     table.hear(1, api.Tick())
-    assert len(table.said(AskSigned, 1)) == 1
+    assert len(table.said(SignedStatementsRequest, 1)) == 1
     assert table.engine(1).deadline_ms > table.now_ms
     table.deliver()
     assert table.engine(1).status().waiting.phase is not Phase.ROLLBACK_CHECK
@@ -198,7 +202,7 @@ def test_who_waits_for_answers_leaves_no_view_and_shows_no_reader_where_it_stand
     table.restart(1)
     table.lose()
     table.tick(20 * TIMING.view_timeout_ms, 1)
-    for event in (api.HandOver(), api.Unfair(View(0), 1), api.ReadIndex(1)):
+    for event in (api.HandOver(), api.CensorshipDetected(View(0), 1), api.ReadIndex(1)):
         table.hear(1, event)
     assert signed_by(table, 1) == []
 
@@ -207,7 +211,7 @@ def test_a_signature_before_the_answers_is_a_broken_invariant() -> None:
     table = quiet()
     table.lose()
     table.restart(1)
-    with pytest.raises(InvariantError, match="before the peers were asked"):
+    with pytest.raises(InvariantError, match="before the rollback check"):
         table.engine(1)._state.sign(b"anything")
 
 
@@ -254,7 +258,7 @@ def test_a_forgotten_view_change_halts_it() -> None:
     table.work()
     table.deliver()
     before = copy(table, 1)
-    table.hear(1, api.Unfair(View(0), 1))
+    table.hear(1, api.CensorshipDetected(View(0), 1))
     table.deliver(lambda sender, to, message: isinstance(message, ViewChange) and sender == 1)
     set_back(table, 1, before)
     table.deliver()
@@ -307,7 +311,7 @@ def test_it_waits_as_long_as_too_few_answer() -> None:
     table.crash(3)
     set_back(table, 1, before)
     table.hear(1, heard(0, answer(table, 1)))  # 0 has forgotten
-    table.run(2_000, lambda sender, to, message: not isinstance(message, ShowSigned))
+    table.run(2_000, lambda sender, to, message: not isinstance(message, SignedStatementsReply))
     assert signed_by(table, 1) == []
     assert table.seats[NodeId(1)].alarms == []
 
@@ -349,7 +353,7 @@ def test_a_forged_vote_is_kept_for_its_sender_alone_and_never_shown() -> None:
     table.hear(0, heard(1, forged))
     table.lose()
     table.restart(1)
-    table.deliver(lambda _, to, message: not isinstance(message, ShowSigned) or to != 1)
+    table.deliver(lambda _, to, message: not isinstance(message, SignedStatementsReply) or to != 1)
     assert table.seats[NodeId(1)].alarms == []
     assert "forged-statement" not in table.seats[NodeId(1)].notes
 
@@ -372,10 +376,10 @@ def test_a_peer_holds_one_statement_of_each_kind_however_much_is_said() -> None:
 
 def test_an_answer_has_at_most_one_statement_of_each_kind() -> None:
     one = statement(1, VotePhase.COMMIT, 0, 1, X)
-    five = ShowSigned(Epoch(0), 0, (one,) * len(Kind))
+    five = SignedStatementsReply(Epoch(0), 0, (one,) * len(Kind))
     assert MESSAGE.decode(MESSAGE.encode(five)) == five
     with pytest.raises(Refused):
-        MESSAGE.decode(MESSAGE.encode(ShowSigned(Epoch(0), 0, (one,) * (len(Kind) + 1))))
+        MESSAGE.decode(MESSAGE.encode(SignedStatementsReply(Epoch(0), 0, (one,) * (len(Kind) + 1))))
 
 
 def test_who_asks_too_often_is_not_answered() -> None:
@@ -385,7 +389,7 @@ def test_who_asks_too_often_is_not_answered() -> None:
     table.now_ms = 10_000
     answers = 0
     for _ in range(100):
-        table.hear(0, heard(1, AskSigned(Epoch(0), 1)))
-        answers += len(table.said(ShowSigned, 0))
+        table.hear(0, heard(1, SignedStatementsRequest(Epoch(0), 1)))
+        answers += len(table.said(SignedStatementsReply, 0))
         table.lose()
     assert 20 <= answers <= 22

@@ -1,7 +1,7 @@
 """Each way in which a PBFT network can stand still, and whom a member then names."""
 
 from tallystick.consensus import api
-from tallystick.consensus.api import Judgement
+from tallystick.consensus.api import ValidationResult
 from tallystick.consensus.pbft.messages import NewView, Proposal, ViewChange
 from tallystick.consensus.stalls import Phase, Waiting
 from tallystick.network.wire.ids import Link, NodeId
@@ -51,7 +51,7 @@ def test_a_vote_for_another_block_is_no_vote_for_this_one() -> None:
 
 def test_a_block_that_is_not_judged_yet_is_our_own_matter() -> None:
     table = Table()
-    table.verdict = lambda node, _: None if node == 2 else Judgement.AGREE
+    table.verdict = lambda node, _: None if node == 2 else ValidationResult.AGREE
     table.work()
     table.deliver(only(Proposal))
     told = waiting(table, 2)
@@ -60,7 +60,7 @@ def test_a_block_that_is_not_judged_yet_is_our_own_matter() -> None:
 
 def test_who_refused_the_block_says_so_and_waits_for_the_others_votes() -> None:
     table = Table()
-    table.verdict = lambda node, _: Judgement.REFUSE if node == 2 else Judgement.AGREE
+    table.verdict = lambda node, _: ValidationResult.REFUSE if node == 2 else ValidationResult.AGREE
     table.work()
     table.deliver(only(Proposal))
     told = waiting(table, 2)
@@ -120,7 +120,7 @@ def test_a_prepared_tip_that_members_execute_differently_halts_and_waits_for_peo
     table = Table()
     table.work()
     table.deliver(lambda _, __, message: not is_commit(message))
-    table.verdict = lambda _, __: Judgement.DISAGREE
+    table.verdict = lambda _, __: ValidationResult.DISAGREE
     table.lose()
     for _ in range(3):
         table.tick(400)
@@ -169,7 +169,7 @@ def test_once_every_member_has_led_in_vain_nobody_is_told_that_the_next_view_hel
         table.run(100, lambda sender, to, _: 0 not in (sender, to) and {sender, to} != {3, 4})
         told.append(waiting(table, 1).unblocks)
     assert set(table.heights()) == {0}
-    assert any("the next view, which comes by itself" in each for each in told[:30])
-    assert not any("by itself" in each for each in told[-20:])
-    assert any("one may lack a connection to another" in each for each in told[-20:])
+    assert any("the next view, which starts automatically" in each for each in told[:30])
+    assert not any("automatically" in each for each in told[-20:])
+    assert any("may be disconnected from each other" in each for each in told[-20:])
     assert waiting(table, 3).unblocks == "a connection to one of members 0, 4"

@@ -10,7 +10,7 @@ from tallystick.consensus.pbft.messages import (
     Message,
     NewView,
     Proposal,
-    Standing,
+    StatusReport,
     ViewChange,
     Vote,
     changes_digest,
@@ -409,24 +409,28 @@ def test_what_is_said_again_is_a_promise_again() -> None:
     table.work()
     table.tick(TIMEOUT, 3)
     effects = table.hear(3, api.PeerUp(NodeId(1)))
-    said = [effect for effect in effects if isinstance(effect, api.Say)]
+    said = [effect for effect in effects if isinstance(effect, api.SendMessage)]
     changes = [say for say in said if isinstance(MESSAGE.decode(say.message), ViewChange)]
     assert changes
-    assert all(say.promise for say in changes)
+    assert all(say.after_sync for say in changes)
     table.lose()
     table.deliver()
-    standing = MESSAGE.encode(Standing(Epoch(0), View(0), True, Height(0)))
-    repeated = [e for e in table.hear(0, api.Heard(NodeId(2), standing)) if isinstance(e, api.Say)]
+    standing = MESSAGE.encode(StatusReport(Epoch(0), View(0), True, Height(0)))
+    repeated = [
+        e
+        for e in table.hear(0, api.MessageReceived(NodeId(2), standing))
+        if isinstance(e, api.SendMessage)
+    ]
     statements = [say for say in repeated if isinstance(MESSAGE.decode(say.message), Proposal | Vote)]  # fmt: skip
     assert statements
-    assert all(say.promise for say in statements)
+    assert all(say.after_sync for say in statements)
 
 
 def test_whoever_is_behind_is_helped_by_whoever_is_ahead() -> None:
     table = Table(4)
     table.work()
     table.deliver(but(3))
-    table.hear(0, heard(3, Standing(Epoch(0), View(0), True, Height(0))))
+    table.hear(0, heard(3, StatusReport(Epoch(0), View(0), True, Height(0))))
     assert [m.certificate.height for m in table.said(Decided, 0)] == [1]
 
 
@@ -436,7 +440,7 @@ def test_whoever_asks_without_rest_is_answered_now_and_then() -> None:
     table.work()
     table.deliver(lambda _, __, message: isinstance(message, Proposal))
     table.lose()
-    standing = heard(3, Standing(Epoch(0), View(0), True, Height(0)))
+    standing = heard(3, StatusReport(Epoch(0), View(0), True, Height(0)))
     for _ in range(100):
         table.hear(0, standing)
     assert len([to for _, to, _ in table.wire if to == 3]) <= 3

@@ -189,7 +189,7 @@ def test_entries_that_are_not_those_that_were_counted_halt(place: Town, harm: st
         "cut": [*true[:2], true[2][: ENTRY_BYTES - 1]],
     }[harm]
     ledger.consumed = lambda start, begin, end: false[begin:end]  # type: ignore[method-assign]
-    with pytest.raises(InvariantError, match="closing window"):
+    with pytest.raises(InvariantError, match="closing expiry window"):
         execute_block(ledger, ledger.block())
 
 
@@ -208,5 +208,5 @@ def test_entries_must_ascend_across_blocks_too(place: Town) -> None:
 def test_a_transaction_of_a_closed_window_halts_whoever_executes_it(place: Town) -> None:
     ledger = place.ledger
     late = ledger.pays(place.alice, place.bob, 1, "alice", until_ms=START_MS)
-    with pytest.raises(InvariantError, match="closed window"):
+    with pytest.raises(InvariantError, match="closed expiry window"):
         execute_block(ledger, ledger.block(late))

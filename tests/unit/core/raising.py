@@ -133,6 +133,6 @@ class GoneBack(Levels):
     def _is_last(self, message: bytes) -> bool:
         """Whether it belongs to the last step of a block."""
         if self.genesis.engine == "raft":
-            return not isinstance(raft.MESSAGE.decode(message), raft.Append)
+            return not isinstance(raft.MESSAGE.decode(message), raft.AppendEntries)
         said = pbft.MESSAGE.decode(message)
         return isinstance(said, pbft.Vote) and said.phase == Phase.COMMIT

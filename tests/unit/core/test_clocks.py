@@ -114,7 +114,9 @@ def test_people_hear_when_a_clock_leaves_block_time_and_when_it_is_back() -> Non
         assert status.clock_alarm is not None
         set_clocks(lab, 0, 2)
         lab.pass_time(5_000)
-        assert "together again" in str(lab.box(2).notes("alarm")[-1].facts["sentence"])
+        assert "agrees with the ledger's time again" in str(
+            lab.box(2).notes("alarm")[-1].facts["sentence"]
+        )
         assert lab.core(2).status().clock_alarm is None
     assert not lab.box(1).notes("alarm")
 

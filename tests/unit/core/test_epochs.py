@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.consensus.accountability.guard import GUARD_RECORD
-from tallystick.consensus.pbft.messages import Proposal, Standing, ViewChange, Vote
+from tallystick.consensus.pbft.messages import Proposal, StatusReport, ViewChange, Vote
 from tallystick.network.proofs.certificates import Certificate, CertVote
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.genesis import Parameters
@@ -144,8 +144,8 @@ def test_an_id_that_was_put_out_signs_nothing_ever_again() -> None:
     assert not [each for each in lab.said_bodies(1) if isinstance(each, Held)]
     assert lab.box(1).guard.read() == guard
     assert isinstance(lab.core(1)._engine, Bystander)
-    assert "comes back under a spare id" in lab.core(1).status().waiting.unblocks
-    assert "an epoch that names" in lab.core(FRESH).status().waiting.unblocks
+    assert "rejoin under a spare id" in lab.core(1).status().waiting.unblocks
+    assert "an epoch whose validator set" in lab.core(FRESH).status().waiting.unblocks
     assert lab.level()
 
 
@@ -154,7 +154,7 @@ def test_a_node_that_does_not_vote_takes_nothing_and_says_so() -> None:
     answer = lab.answer(SPARE, lab.issue())
     assert (answer.state, answer.reason) == ("refused", RejectReason.NOT_READY)
     assert not lab.core(SPARE).has_room
-    assert "an epoch that names member 7" in lab.core(SPARE).status().waiting_for
+    assert "an epoch whose validator set includes member 7" in lab.core(SPARE).status().waiting_for
 
 
 def test_the_governor_lets_one_leave_and_one_join() -> None:
@@ -300,7 +300,7 @@ def test_the_engines_record_of_an_epoch_dies_with_it() -> None:
 
 def test_messages_of_other_epochs_are_dropped_and_a_later_one_leads_to_a_question() -> None:
     lab = Epochs(running=(2,))
-    later = Standing(Epoch(5), View(0), True, Height(9))
+    later = StatusReport(Epoch(5), View(0), True, Height(9))
     lab.say(0, 2, later)
     assert not [each for each in lab.said_catch_up(2) if isinstance(each, AskBlocks)]
     lab.pass_time(150)

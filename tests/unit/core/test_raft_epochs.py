@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.consensus.raft import Raft
-from tallystick.consensus.raft.messages import MESSAGE, Append, Countersignature, Message
+from tallystick.consensus.raft.messages import MESSAGE, AppendEntries, Countersignature, Message
 from tallystick.network.proofs import verify
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis
@@ -76,7 +76,7 @@ def test_nobody_signs_on_both_sides_for_the_wrong_set(lab: Epochs) -> None:
             if isinstance(message, Countersignature):
                 assert (message.epoch == 1) == (message.height > closing)
                 assert node != FRESH
-            if isinstance(message, Append) and message.entries:
+            if isinstance(message, AppendEntries) and message.entries:
                 last = message.prev_height + len(message.entries)
                 assert (message.epoch == 1) == (last > closing)
     assert {vote.epoch for vote in signed(lab, 1)} == {0}

@@ -36,7 +36,7 @@ def test_a_client_hears_who_is_not_ready() -> None:
     lab = Levels()
     told = lab.answer(1, lab.raises(0, 1, 3))
     assert told.reason is RejectReason.TOO_FEW_READY
-    assert "no word of 2" in told.detail
+    assert "no readiness statement from 2" in told.detail
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])

@@ -6,7 +6,12 @@ from msgspec.structs import replace
 from tallystick.consensus.accountability.guard import GUARD_RECORD
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, Proposal, ViewChange, Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
-from tallystick.consensus.raft.messages import Acked, AskVote, Countersignature, GiveVote
+from tallystick.consensus.raft.messages import (
+    AppendAck,
+    Countersignature,
+    RequestVote,
+    RequestVoteReply,
+)
 from tallystick.network.wire.faults import OperationalError
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import EngineName
@@ -245,7 +250,9 @@ def signed(engine: EngineName, payload: bytes) -> bool:
     """Whether a consensus message binds its sender."""
     if engine == "pbft":
         return isinstance(MESSAGE.decode(payload), Proposal | Vote | ViewChange | NewView)
-    return isinstance(RAFT_MESSAGE.decode(payload), Acked | AskVote | Countersignature | GiveVote)
+    return isinstance(
+        RAFT_MESSAGE.decode(payload), AppendAck | RequestVote | Countersignature | RequestVoteReply
+    )
 
 
 def settling(engine: EngineName) -> Lab:

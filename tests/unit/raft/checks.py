@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from tallystick.consensus.api import Note
-from tallystick.consensus.raft.messages import MESSAGE, Countersignature, GiveVote
+from tallystick.consensus.api import Trace
+from tallystick.consensus.raft.messages import MESSAGE, Countersignature, RequestVoteReply
 from tallystick.network.wire.ids import Link, NodeId
 from tests.unit.raft.owner import Member, Wire, hold
 
@@ -32,7 +32,7 @@ class Checks:
         known = self.committed.setdefault(height, link)
         hold(known == link, f"two blocks are committed at height {height}")
 
-    def noted(self, member: Member, note: Note) -> None:
+    def noted(self, member: Member, note: Trace) -> None:
         if note.name == "leader":
             term = member.state.term
             earlier = self.leaders.setdefault((member.epoch, term), member.node)
@@ -44,7 +44,7 @@ class Checks:
 
     def carried(self, wire: Wire) -> None:
         vote = wire.message
-        if isinstance(vote, GiveVote) and vote.granted and not vote.trial:
+        if isinstance(vote, RequestVoteReply) and vote.granted and not vote.pre_vote:
             earlier = self.votes.setdefault((wire.sender, vote.epoch, vote.term), wire.to)
             hold(earlier == wire.to, f"{wire.sender} voted twice in term {vote.term}")
 

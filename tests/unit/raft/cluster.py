@@ -8,36 +8,39 @@ from collections.abc import Collection, Iterator
 from hashlib import blake2b, sha256
 from itertools import count
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
 from tallystick.consensus.api import (
     Anomaly,
     Behind,
     Block,
     BlockMade,
+    BlockValidated,
+    CacheBlock,
     CaughtUp,
     Effect,
     EpochAhead,
     Event,
     Final,
-    Heard,
-    HoldBlock,
     IndexKnown,
-    Judge,
-    Judged,
-    Judgement,
-    KeepBlock,
-    KeepGuard,
-    KeepRecord,
     MakeBlock,
-    Note,
+    MessageReceived,
     PeerDown,
     PeerUp,
+    PersistBlock,
+    PersistGuard,
+    PersistRecord,
     ReadIndex,
     Restored,
-    Say,
+    SendMessage,
     Setup,
     Tick,
     Timing,
+    Trace,
+    ValidateBlock,
+    ValidationResult,
     ViewEntered,
     WorkWaiting,
 )
@@ -67,6 +70,13 @@ from tests.unit.raft.owner import (
     run_of,
 )
 
+_TRACE_NAMES = {
+    "MessageReceived": "Heard",
+    "BlockValidated": "Judged",
+    "CensorshipDetected": "Unfair",
+}
+"""Fixed labels for events in the trace digest, so that digests are comparable across releases."""
+
 
 class Cluster:
     """Members, the wires between them, and what has been true so far."""
@@ -93,7 +103,7 @@ class Cluster:
         """Who starts hears at once what its key has signed; a test of that very question puts it onto the wire."""
         self.asked: list[Wire] = []
         self.cut: set[tuple[NodeId, NodeId]] = set()
-        self.judgement: Judging = lambda node, judge: Judgement.AGREE
+        self.judgement: Judging = lambda node, judge: ValidationResult.AGREE
         self.nonces = count(1)
         self.members: dict[NodeId, Member] = {}
         self.checks = Checks(self.members)
@@ -171,11 +181,12 @@ class Cluster:
         self._feed(node, event)
         while self.asked:
             wire = self.asked.pop(0)
-            self._feed(wire.to, Heard(wire.sender, wire.data))
+            self._feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def _feed(self, node: int, event: Event) -> None:
         member = self.members[NodeId(node)]
-        self.trace.update(b"%d %d %s;" % (self.now_ms, node, type(event).__name__.encode()))
+        name = _TRACE_NAMES.get(type(event).__name__, type(event).__name__)
+        self.trace.update(b"%d %d %s;" % (self.now_ms, node, name.encode()))
         step = Step()
         self._carry_out(member, member.engine.handle(event, self.now_ms), step)
         self._finish(member, step)
@@ -222,19 +233,19 @@ class Cluster:
 
     def _one(self, member: Member, effect: Effect, step: Step) -> Event | None:
         match effect:
-            case Say(message, to, promise):
+            case SendMessage(message, to, promise):
                 if promise:
                     step.promises.append(effect)
                 else:
                     self._post(member.node, to, message)
-            case KeepRecord(record):
+            case PersistRecord(record):
                 step.record = record
-            case KeepGuard(record):
+            case PersistGuard(record):
                 step.guard = record
-            case KeepBlock(block):
+            case PersistBlock(block):
                 member.held[block.link] = block
                 step.kept.append(block)
-            case HoldBlock(block):
+            case CacheBlock(block):
                 member.held[block.link] = block
             case MakeBlock(height, parent_link, empty):
                 hold(
@@ -250,7 +261,7 @@ class Cluster:
                 taken = 0 if empty else member.pool
                 member.pool -= taken
                 return BlockMade(parent_link, block, taken)
-            case Judge(_, block):
+            case ValidateBlock(_, block):
                 member.held[block.link] = block
                 verdict = self.judgement(member.node, effect)
                 if verdict is None:
@@ -270,25 +281,27 @@ class Cluster:
                 member.alarms.append(sentence)
             case ViewEntered():
                 member.parked.clear()
-            case Note():
+            case Trace():
                 member.notes.append(effect)
                 self.checks.noted(member, effect)
         return None
 
-    def _judged(self, member: Member, judge: Judge, verdict: Judgement) -> Judged:
+    def _judged(
+        self, member: Member, judge: ValidateBlock, verdict: ValidationResult
+    ) -> BlockValidated:
         block = judge.block
-        if verdict is Judgement.AGREE:
+        if verdict is ValidationResult.AGREE:
             hold(member.stands_on(block.link), f"{member.node} is asked to judge before the parent")
-            return Judged(judge.view, block.link, verdict, block.link)
+            return BlockValidated(judge.view, block.link, verdict, block.link)
         own = Link(sha256(b"other" + block.link).digest())
-        return Judged(judge.view, block.link, verdict, own)
+        return BlockValidated(judge.view, block.link, verdict, own)
 
-    def judge_now(self, node: int, verdict: Judgement = Judgement.AGREE) -> None:
+    def judge_now(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
         """Answer what is parked."""
         member = self.members[NodeId(node)]
         for link in list(member.parked):
             judge = member.parked.pop(link)
-            if verdict is not Judgement.AGREE or member.stands_on(judge.block.parent_link):
+            if verdict is not ValidationResult.AGREE or member.stands_on(judge.block.parent_link):
                 self.feed(node, self._judged(member, judge, verdict))
 
     def _final(self, member: Member, block: Block, certificate: Certificate, step: Step) -> None:
@@ -362,10 +375,12 @@ class Cluster:
                 self.checks.promised(member, say.message)
                 self._post(member.node, say.to, say.message)
             for say in step.promises:
-                self.feed(node, Heard(member.node, say.message))
+                self.feed(node, MessageReceived(member.node, say.message))
 
     def _post(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
-        at_once = self.asks_at_once and isinstance(MESSAGE.decode(data), AskSigned | ShowSigned)
+        at_once = self.asks_at_once and isinstance(
+            MESSAGE.decode(data), SignedStatementsRequest | SignedStatementsReply
+        )
         for peer in self.ids if to is None else (to,):
             if peer != sender and self.members[peer].up and (sender, peer) not in self.cut:
                 (self.asked if at_once else self.wires).append(Wire(sender, peer, data))
@@ -376,7 +391,7 @@ class Cluster:
         if self.members[wire.to].up and (wire.sender, wire.to) not in self.cut:
             self.trace.update(wire.data)
             self.checks.carried(wire)
-            self.feed(wire.to, Heard(wire.sender, wire.data))
+            self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def lose(self, to: int | None = None, sender: int | None = None) -> None:
         """Whatever is on its way is lost."""

@@ -6,7 +6,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b, sha256
 
-from tallystick.consensus.api import Block, Judge, Judgement, Note, Say, Timing
+from tallystick.consensus.api import (
+    Block,
+    SendMessage,
+    Timing,
+    Trace,
+    ValidateBlock,
+    ValidationResult,
+)
 from tallystick.consensus.raft.core import Raft
 from tallystick.consensus.raft.messages import MESSAGE, Message
 from tallystick.consensus.raft.state import RaftState
@@ -93,7 +100,7 @@ class Step:
     kept: list[Block] = field(default_factory=list)
     final: list[Block] = field(default_factory=list)
     certificate: Certificate | None = None
-    promises: list[Say] = field(default_factory=list)
+    promises: list[SendMessage] = field(default_factory=list)
     turns: bool = False
     """An epoch ended in this step: the engine's record dies with it."""
 
@@ -113,7 +120,7 @@ class Wire:
         return MESSAGE.decode(self.data)
 
 
-Judging = Callable[[NodeId, Judge], Judgement | None]
+Judging = Callable[[NodeId, ValidateBlock], ValidationResult | None]
 
 
 @dataclass(slots=True)
@@ -127,11 +134,11 @@ class Member:
     certificate: Certificate | None
     executed: dict[Link, Block] = field(default_factory=dict)
     held: dict[Link, Block] = field(default_factory=dict)
-    parked: dict[Link, Judge] = field(default_factory=dict)
+    parked: dict[Link, ValidateBlock] = field(default_factory=dict)
     behind: Certificate | None = None
     steps: list[Step] = field(default_factory=list)
     alarms: list[str] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
+    notes: list[Trace] = field(default_factory=list)
     known: dict[int, int] = field(default_factory=dict)
     """Read indexes that the engine answered, by round."""
     pool: int = 0

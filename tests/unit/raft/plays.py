@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from tallystick.consensus.api import Heard
-from tallystick.consensus.raft.messages import MESSAGE, Append, Message
+from tallystick.consensus.api import MessageReceived
+from tallystick.consensus.raft.messages import MESSAGE, AppendEntries, Message
 from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.owner import Wire
 
@@ -38,7 +38,7 @@ def drop(cluster: Cluster, wanted: Callable[[Wire], bool]) -> None:
 
 def tell(cluster: Cluster, to: int, sender: int, message: Message) -> None:
     """A message that nobody sent just now: late, repeated or forged."""
-    cluster.feed(to, Heard(cluster.ids[sender], MESSAGE.encode(message)))
+    cluster.feed(to, MessageReceived(cluster.ids[sender], MESSAGE.encode(message)))
 
 
 def led_by(node: int, members: int = 3, **options: object) -> Cluster:
@@ -49,10 +49,10 @@ def led_by(node: int, members: int = 3, **options: object) -> Cluster:
     return cluster
 
 
-def last_append(cluster: Cluster, sender: int, to: int) -> Append:
+def last_append(cluster: Cluster, sender: int, to: int) -> AppendEntries:
     """The newest append on its way."""
-    message = wires(cluster, Append, sender, to)[-1].message
-    assert isinstance(message, Append)
+    message = wires(cluster, AppendEntries, sender, to)[-1].message
+    assert isinstance(message, AppendEntries)
     return message
 
 

@@ -2,9 +2,15 @@
 
 import pytest
 
-from tallystick.consensus.api import HandOver, Say
+from tallystick.consensus.api import HandOver, SendMessage
 from tallystick.consensus.raft import following, replication
-from tallystick.consensus.raft.messages import MESSAGE, Acked, Append, Countersignature, Nack
+from tallystick.consensus.raft.messages import (
+    MESSAGE,
+    AppendAck,
+    AppendEntries,
+    AppendReject,
+    Countersignature,
+)
 from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Tuning
 from tallystick.network.wire.ids import Height, View
 from tests.unit.raft.cluster import Cluster
@@ -20,7 +26,7 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
     cluster.elect(0)
     cluster.work(0)
     drop(cluster, lambda wire: wire.to != 1)
-    pass_on(cluster, Append, to=1)
+    pass_on(cluster, AppendEntries, to=1)
     cluster.sync(0)
     cluster.lose()
     old = link_at(cluster, 0, 2)
@@ -47,13 +53,13 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
         cluster.tick(20)
         cluster.sync(0)
         drop(cluster, lambda wire: wire.to == 3)
-        pass_on(cluster, Append, to=2)
-        pass_on(cluster, (Nack, Acked), sender=2)
+        pass_on(cluster, AppendEntries, to=2)
+        pass_on(cluster, (AppendReject, AppendAck), sender=2)
     # Member 1 has it from term 1; a heartbeat finds that out.
     epoch, term = leader.state.setup.epoch, leader.state.term
-    tell(cluster, 1, 0, Append(epoch, term, Height(2), View(1), (), Height(1), 1))
+    tell(cluster, 1, 0, AppendEntries(epoch, term, Height(2), View(1), (), Height(1), 1))
     cluster.sync(1)
-    pass_on(cluster, Acked, sender=1)
+    pass_on(cluster, AppendAck, sender=1)
     progress = leader.state.progress
     assert [progress[cluster.ids[node]].match for node in (1, 2)] == [2, 2]
     assert leader.state.commit == 1, "an entry of an older term counted"
@@ -80,12 +86,12 @@ def _win_and_keep_to_itself(cluster: Cluster, node: int) -> None:
             # The first trial may only teach it the term of the others.
             member.state.clock.deadline_ms = cluster.now_ms
             cluster.tick()
-        drop(cluster, lambda wire: isinstance(wire.message, Append) and wire.sender == node)
+        drop(cluster, lambda wire: isinstance(wire.message, AppendEntries) and wire.sender == node)
         if member.state.leads and not cluster.wires and not member.steps:
             break
         cluster.sync(node)
         for wire in list(cluster.wires):
-            if not isinstance(wire.message, Append):
+            if not isinstance(wire.message, AppendEntries):
                 cluster.deliver(wire)
                 cluster.sync(wire.to)
     assert member.state.leads
@@ -104,9 +110,9 @@ def test_leaders_that_fall_in_a_row_leave_a_log_that_can_still_be_committed() ->
         _win_and_keep_to_itself(cluster, node)
         cluster.tick(60)
         for _ in range(3):
-            pass_on(cluster, Append, sender=node)
+            pass_on(cluster, AppendEntries, sender=node)
             cluster.sync(node)
-            drop(cluster, lambda wire: isinstance(wire.message, Acked))
+            drop(cluster, lambda wire: isinstance(wire.message, AppendAck))
     assert {member.state.log.last_height for member in cluster.members.values()} == {
         HEIGHTS_AHEAD_MAX + 4
     }
@@ -129,19 +135,21 @@ def test_nack_is_not_match_and_match_never_goes_back() -> None:
     before = {peer: progress.match for peer, progress in leader.progress.items()}
     for node in (1, 2):
         for rejected in range(last + 2):
-            nack = Nack(leader.setup.epoch, leader.term, Height(rejected), last, leader.term, 1)
+            nack = AppendReject(
+                leader.setup.epoch, leader.term, Height(rejected), last, leader.term, 1
+            )
             tell(cluster, 0, node, nack)
     after = {peer: progress.match for peer, progress in leader.progress.items()}
     assert after == before, "a hint moved match"
     assert leader.commit == 1
-    tell(cluster, 0, 1, Acked(leader.setup.epoch, leader.term, Height(0), 1, Height(0)))
+    tell(cluster, 0, 1, AppendAck(leader.setup.epoch, leader.term, Height(0), 1, Height(0)))
     assert leader.progress[cluster.ids[1]].match == before[cluster.ids[1]]
 
 
 def test_an_acknowledgement_of_what_was_never_sent_is_garbage() -> None:
     cluster = led_by(0)
     leader = cluster.members[cluster.ids[0]].state
-    tell(cluster, 0, 1, Acked(leader.setup.epoch, leader.term, Height(99), 1, Height(0)))
+    tell(cluster, 0, 1, AppendAck(leader.setup.epoch, leader.term, Height(99), 1, Height(0)))
     assert leader.progress[cluster.ids[1]].match == 1
     assert leader.commit == 1
 
@@ -155,7 +163,7 @@ def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_commi
         # Committed by 0 and 1, countersigned by nobody: what is committed is not final, so the log keeps it.
         for _ in range(4):
             cluster.sync(0)
-            pass_on(cluster, (Append, Acked))
+            pass_on(cluster, (AppendEntries, AppendAck))
             drop(cluster, lambda wire: isinstance(wire.message, Countersignature))
         cluster.tick(20)
     follower = cluster.members[cluster.ids[1]].state
@@ -164,9 +172,9 @@ def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_commi
     assert follower.final_height == 1
     links = [follower.log.link_at(height) for height in range(1, settled + 1)]
     epoch, term = follower.setup.epoch, follower.term
-    early = Append(epoch, term, Height(1), View(1), (), Height(1), 1)
+    early = AppendEntries(epoch, term, Height(1), View(1), (), Height(1), 1)
     tell(cluster, 1, 0, early)
-    tell(cluster, 1, 0, Append(epoch, term, Height(0), View(0), (), Height(0), 1))
+    tell(cluster, 1, 0, AppendEntries(epoch, term, Height(0), View(0), (), Height(0), 1))
     assert [follower.log.link_at(height) for height in range(1, settled + 1)] == links
     # A leader that has lost its way (next too low) sends all of it again: nothing moves.
     progress = cluster.members[cluster.ids[0]].state.progress[cluster.ids[1]]
@@ -175,7 +183,7 @@ def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_commi
     cluster.tick(100)
     again = last_append(cluster, 0, 1)
     assert again.prev_height == 1
-    pass_on(cluster, Append, to=1)
+    pass_on(cluster, AppendEntries, to=1)
     assert [follower.log.link_at(height) for height in range(1, settled + 1)] == links
     assert not cluster.members[cluster.ids[1]].alarms
 
@@ -217,7 +225,7 @@ def test_an_acknowledgement_never_reaches_beyond_the_entries_of_its_message() ->
         cluster,
         0,
         1,
-        Append(follower.state.setup.epoch, term, Height(1), View(1), (), Height(2), 1),
+        AppendEntries(follower.state.setup.epoch, term, Height(1), View(1), (), Height(2), 1),
     )
     assert follower.state.log.last_height == 3
     assert follower.state.verified == 1
@@ -228,15 +236,15 @@ def test_an_acknowledgement_never_reaches_beyond_the_entries_of_its_message() ->
     assert matches == [1], "acknowledged beyond the entries of the message"
 
 
-def _decoded(promises: list[Say]) -> list[Acked]:
+def _decoded(promises: list[SendMessage]) -> list[AppendAck]:
     messages = [MESSAGE.decode(say.message) for say in promises]
-    return [message for message in messages if isinstance(message, Acked)]
+    return [message for message in messages if isinstance(message, AppendAck)]
 
 
 def test_the_empty_block_of_a_new_term_commits_what_stands_below_it() -> None:
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     cluster.sync(0)
     cluster.lose()  # height 2 is everywhere, and nobody knows that it is committed
     cluster.crash(0)
@@ -297,12 +305,12 @@ def test_the_acknowledgement_play_kills_a_follower_that_acknowledges_its_whole_l
 def test_the_nack_play_kills_a_leader_that_takes_hints_for_matches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    honest = replication.on_nack
+    honest = replication.on_append_reject
 
-    def believes(state: RaftState, sender: object, nack: Nack, now_ms: int) -> None:
+    def believes(state: RaftState, sender: object, nack: AppendReject, now_ms: int) -> None:
         honest(state, sender, nack, now_ms)  # type: ignore[arg-type]
         state.progress[sender].match = nack.hint_height  # type: ignore[index]
 
-    monkeypatch.setattr(replication, "on_nack", believes)
+    monkeypatch.setattr(replication, "on_append_reject", believes)
     with pytest.raises((AssertionError, Broken), match="match"):
         test_nack_is_not_match_and_match_never_goes_back()

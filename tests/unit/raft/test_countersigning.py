@@ -2,11 +2,11 @@
 
 import pytest
 
-from tallystick.consensus.api import Judgement
+from tallystick.consensus.api import ValidationResult
 from tallystick.consensus.raft import countersigning
 from tallystick.consensus.raft.messages import (
-    Acked,
-    Append,
+    AppendAck,
+    AppendEntries,
     Countersignature,
     Decided,
     Declined,
@@ -24,13 +24,13 @@ def test_countersign_after_commit_and_not_when_an_append_arrives() -> None:
     """A receipt must never name a block that a new leader overwrites."""
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     assert link_at(cluster, 1, 2) is not None
     assert not wires(cluster, Countersignature), "countersigned at append"
     cluster.sync(0)
-    pass_on(cluster, Acked)
+    pass_on(cluster, AppendAck)
     assert {wire.sender for wire in wires(cluster, Countersignature)} == {0}
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     assert {wire.sender for wire in wires(cluster, Countersignature)} == {0, 1, 2}
     cluster.quiesce()
     assert cluster.heights() == [2, 2, 2]
@@ -39,9 +39,9 @@ def test_countersign_after_commit_and_not_when_an_append_arrives() -> None:
 def test_a_countersignature_waits_for_the_disk() -> None:
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     cluster.sync(0)
-    for wire in wires(cluster, Acked):
+    for wire in wires(cluster, AppendAck):
         cluster.deliver(wire)
     assert cluster.members[cluster.ids[0]].state.commit == 2
     assert not wires(cluster, Countersignature, sender=0)
@@ -53,16 +53,16 @@ def test_nothing_is_countersigned_before_this_process_has_executed_it() -> None:
     """After a restart the log counts as acknowledged; its blocks are executed again before anything is signed."""
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     cluster.sync(0)
     cluster.crash(1)
-    cluster.judgement = lambda node, judge: None if node == 1 else Judgement.AGREE
+    cluster.judgement = lambda node, judge: None if node == 1 else ValidationResult.AGREE
     cluster.restart(1)
     cluster.settle(300)
     assert not [
         note for note in cluster.members[cluster.ids[1]].notes if note.name == "countersign"
     ]
-    cluster.judgement = lambda node, judge: Judgement.AGREE
+    cluster.judgement = lambda node, judge: ValidationResult.AGREE
     cluster.judge_now(1)
     cluster.settle(300)
     assert cluster.heights()[1] == cluster.heights()[0] >= 2
@@ -113,9 +113,9 @@ def test_a_certificate_of_less_than_a_majority_is_none() -> None:
 def test_a_forged_countersignature_makes_no_certificate_and_names_its_sender() -> None:
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     cluster.sync(0)
-    pass_on(cluster, Acked)
+    pass_on(cluster, AppendAck)
     genuine = wires(cluster, Countersignature, 0, 1)[0].message
     assert isinstance(genuine, Countersignature)
     cluster.lose()
@@ -146,7 +146,7 @@ def test_lost_countersignatures_are_said_again() -> None:
     for _ in range(6):
         for node in cluster.ids:
             cluster.sync(node)
-        pass_on(cluster, (Append, Acked))
+        pass_on(cluster, (AppendEntries, AppendAck))
         drop(cluster, lambda wire: isinstance(wire.message, Countersignature))
     assert cluster.heights() == [1, 1, 1]
     cluster.settle(200)
@@ -156,15 +156,15 @@ def test_lost_countersignatures_are_said_again() -> None:
 def test_a_leader_whose_result_loses_steps_down_and_does_not_come_back() -> None:
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
-        Judgement.DISAGREE
+        ValidationResult.DISAGREE
         if judge.block.height == 2 and judge.block.data[41] == 0
-        else Judgement.AGREE
+        else ValidationResult.AGREE
     )
     cluster.work(0)
     for _ in range(4):
         for node in cluster.ids:
             cluster.sync(node)
-        pass_on(cluster, (Append, Declined))
+        pass_on(cluster, (AppendEntries, Declined))
     leader = cluster.members[cluster.ids[0]]
     assert not leader.state.leads
     assert "executed the block proposed at height 2 differently" in leader.alarms[0]
@@ -177,7 +177,9 @@ def test_a_leader_whose_result_loses_steps_down_and_does_not_come_back() -> None
 
 def test_one_member_that_disagrees_does_not_unseat_a_leader_whom_a_majority_follows() -> None:
     cluster = led_by(0)
-    cluster.judgement = lambda node, judge: Judgement.DISAGREE if node == 2 else Judgement.AGREE
+    cluster.judgement = lambda node, judge: (
+        ValidationResult.DISAGREE if node == 2 else ValidationResult.AGREE
+    )
     cluster.work(0)
     cluster.settle(60)
     assert cluster.leader == 0
@@ -189,7 +191,7 @@ def test_a_block_whose_time_is_refused_is_taken_once_a_majority_has_committed_it
     """A follower's bad clock delays only itself."""
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
-        Judgement.REFUSE if node == 2 and judge.fresh else Judgement.AGREE
+        ValidationResult.REFUSE if node == 2 and judge.fresh else ValidationResult.AGREE
     )
     for _ in range(5):
         cluster.work(0)
@@ -202,7 +204,9 @@ def test_a_block_whose_time_is_refused_is_taken_once_a_majority_has_committed_it
 def test_a_leader_whose_clock_everybody_refuses_hands_over() -> None:
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
-        Judgement.REFUSE if judge.fresh and judge.block.data[41] == 0 else Judgement.AGREE
+        ValidationResult.REFUSE
+        if judge.fresh and judge.block.data[41] == 0
+        else ValidationResult.AGREE
     )
     for _ in range(30):
         for node in cluster.ids:
@@ -216,7 +220,7 @@ def test_a_leader_that_brings_nothing_about_lets_others_try() -> None:
     """Nobody ever answers for its blocks: bodies that never come, a time far ahead."""
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
-        None if judge.fresh and judge.block.data[41] == 0 else Judgement.AGREE
+        None if judge.fresh and judge.block.data[41] == 0 else ValidationResult.AGREE
     )
     cluster.work(0)
     for _ in range(60):
@@ -246,7 +250,7 @@ def test_a_follower_that_cannot_execute_what_is_final_is_sent_to_fetch_it() -> N
     """Its owner lacks the transactions of a block that the others have settled and put away: appends alone would keep it
     waiting until the log is compacted, and a network of three could not lose another member."""
     cluster = led_by(0)
-    cluster.judgement = lambda node, judge: None if node == 2 else Judgement.AGREE
+    cluster.judgement = lambda node, judge: None if node == 2 else ValidationResult.AGREE
     cluster.work(0)
     cluster.settle(4 * cluster.members[cluster.ids[0]].state.clock.heartbeat_ms)
     assert cluster.heights() == [2, 2, 2]

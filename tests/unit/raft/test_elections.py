@@ -4,7 +4,12 @@ import pytest
 
 from tallystick.consensus.raft import elections
 from tallystick.consensus.raft.membership import Configuration
-from tallystick.consensus.raft.messages import Append, AskVote, GiveVote, Nack
+from tallystick.consensus.raft.messages import (
+    AppendEntries,
+    AppendReject,
+    RequestVote,
+    RequestVoteReply,
+)
 from tallystick.consensus.raft.quorums import Tally
 from tallystick.consensus.raft.state import RaftState
 from tallystick.network.wire.ids import Height, NodeId, View
@@ -54,12 +59,12 @@ def test_a_candidate_whose_log_is_shorter_gets_no_vote() -> None:
     cluster.crash(0)
     assert cluster.heights()[1:] == [2, 1]
     state = cluster.members[cluster.ids[1]].state
-    ask = AskVote(state.setup.epoch, View(9), False, View(1), Height(1), Height(1), True)
+    ask = RequestVote(state.setup.epoch, View(9), False, View(1), Height(1), Height(1), True)
     cluster.lose()
     tell(cluster, 1, 2, ask)
     cluster.sync(1)
-    refusals = [wire.message for wire in wires(cluster, GiveVote, 1, 2)]
-    assert [isinstance(m, GiveVote) and m.granted for m in refusals] == [False]
+    refusals = [wire.message for wire in wires(cluster, RequestVoteReply, 1, 2)]
+    assert [isinstance(m, RequestVoteReply) and m.granted for m in refusals] == [False]
 
 
 def test_one_vote_per_term_across_a_crash_after_the_vote() -> None:
@@ -68,36 +73,36 @@ def test_one_vote_per_term_across_a_crash_after_the_vote() -> None:
     for node in (1, 2):
         cluster.members[cluster.ids[node]].state.clock.deadline_ms = 0
     epoch = cluster.members[cluster.ids[0]].state.setup.epoch
-    ask = AskVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
+    ask = RequestVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
     tell(cluster, 0, 1, ask)
-    assert not wires(cluster, GiveVote), "a vote left before it was durable"
+    assert not wires(cluster, RequestVoteReply), "a vote left before it was durable"
     cluster.crash(0, synced=1)
     cluster.restart(0)
     tell(cluster, 0, 2, ask)
     cluster.sync(0)
-    assert [w.message.granted for w in wires(cluster, GiveVote, 0, 2)] == [False]  # type: ignore[union-attr]
+    assert [w.message.granted for w in wires(cluster, RequestVoteReply, 0, 2)] == [False]  # type: ignore[union-attr]
     tell(cluster, 0, 1, ask)
     cluster.sync(0)
-    assert [w.message.granted for w in wires(cluster, GiveVote, 0, 1)] == [True]  # type: ignore[union-attr]
+    assert [w.message.granted for w in wires(cluster, RequestVoteReply, 0, 1)] == [True]  # type: ignore[union-attr]
 
 
 def test_a_vote_that_was_not_durable_at_the_crash_was_never_given() -> None:
     cluster = Cluster(3)
     epoch = cluster.members[cluster.ids[0]].state.setup.epoch
-    ask = AskVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
+    ask = RequestVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
     tell(cluster, 0, 1, ask)
     cluster.crash(0, synced=0)
     cluster.restart(0)
     tell(cluster, 0, 2, ask)
     cluster.sync(0)
-    assert [w.message.granted for w in wires(cluster, GiveVote, 0, 2)] == [True]  # type: ignore[union-attr]
+    assert [w.message.granted for w in wires(cluster, RequestVoteReply, 0, 2)] == [True]  # type: ignore[union-attr]
 
 
 def test_the_guard_alone_forbids_a_second_vote_when_the_record_is_lost() -> None:
     """A node comes back with a lost log under its old id (etcd 10166): the guard beside the key still knows its vote."""
     cluster = Cluster(3)
     epoch = cluster.members[cluster.ids[0]].state.setup.epoch
-    ask = AskVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
+    ask = RequestVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
     tell(cluster, 0, 1, ask)
     cluster.sync(0)
     cluster.crash(0)
@@ -106,7 +111,7 @@ def test_the_guard_alone_forbids_a_second_vote_when_the_record_is_lost() -> None
     assert cluster.members[cluster.ids[0]].state.term == 5
     tell(cluster, 0, 2, ask)
     cluster.sync(0)
-    assert [w.message.granted for w in wires(cluster, GiveVote, 0, 2)] == [False]  # type: ignore[union-attr]
+    assert [w.message.granted for w in wires(cluster, RequestVoteReply, 0, 2)] == [False]  # type: ignore[union-attr]
 
 
 def test_a_member_that_hears_no_leader_disturbs_nobody_who_does() -> None:
@@ -131,7 +136,9 @@ def test_prevote_two_cohorts_long_log_of_a_low_term_and_short_log_of_a_high_term
     assert cluster.heights() == [2, 2, 1]
     cluster.crash(0)
     lagging = cluster.members[cluster.ids[2]]
-    elections.adopt(lagging.state, View(7), cluster.now_ms)  # it has seen elections that nobody won
+    elections.advance_term(
+        lagging.state, View(7), cluster.now_ms
+    )  # it has seen elections that nobody won
     cluster.work(2)
     cluster.sync(2)
     cluster.partition()
@@ -144,12 +151,12 @@ def test_prevote_two_cohorts_long_log_of_a_low_term_and_short_log_of_a_high_term
 def test_a_low_term_leader_learns_of_the_higher_term_and_is_not_ignored() -> None:
     cluster = led_by(0)
     state = cluster.members[cluster.ids[1]].state
-    elections.adopt(state, View(4), cluster.now_ms)
+    elections.advance_term(state, View(4), cluster.now_ms)
     cluster.work(0)
     cluster.sync(0)
-    pass_on(cluster, Append, to=1)
-    answers = [wire.message for wire in wires(cluster, Nack, 1, 0)]
-    assert [isinstance(m, Nack) and m.term for m in answers] == [4]
+    pass_on(cluster, AppendEntries, to=1)
+    answers = [wire.message for wire in wires(cluster, AppendReject, 1, 0)]
+    assert [isinstance(m, AppendReject) and m.term for m in answers] == [4]
     cluster.settle(3_000)
     assert cluster.leader is not None
     assert len({member.state.term for member in cluster.members.values()}) == 1
@@ -201,7 +208,7 @@ def test_a_joint_majority_is_a_majority_of_each_half() -> None:
 
 
 def test_an_empty_configuration_is_no_configuration() -> None:
-    with pytest.raises(Exception, match="decides everything"):
+    with pytest.raises(Exception, match="at least one voter"):
         Configuration.of(())
     assert Configuration.of(ids(0)).tally({}) is Tally.PENDING
 
@@ -213,10 +220,10 @@ def test_two_leaders_of_one_term_are_an_alarm_and_the_end() -> None:
         cluster,
         2,
         1,
-        Append(state.setup.epoch, state.term, Height(1), View(1), (), Height(1), 1),
+        AppendEntries(state.setup.epoch, state.term, Height(1), View(1), (), Height(1), 1),
     )
     assert state.halted
-    assert "both lead term 1" in cluster.members[cluster.ids[2]].alarms[0]
+    assert "both claim to be the leader of term 1" in cluster.members[cluster.ids[2]].alarms[0]
     assert cluster.members[cluster.ids[2]].engine.status().waiting_for.startswith("people")
 
 
@@ -246,7 +253,7 @@ def test_a_member_that_gave_way_to_nobody_who_stands_stands_itself() -> None:
     cluster.crash(0)
     cluster.members[cluster.ids[1]].state.clock.deadline_ms = cluster.now_ms
     cluster.tick()
-    pass_on(cluster, AskVote)
+    pass_on(cluster, RequestVote)
     cluster.crash(1)
     cluster.restart(0)
     cluster.settle(cluster.timing.view_timeout_ms)

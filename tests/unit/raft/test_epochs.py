@@ -5,18 +5,18 @@ epoch's members only; what begins behind it begins with nothing said but the gua
 import pytest
 
 from tallystick.consensus import api
-from tallystick.consensus.api import EpochAhead, Heard, Judge, Judgement
+from tallystick.consensus.api import EpochAhead, MessageReceived, ValidateBlock, ValidationResult
 from tallystick.consensus.raft import Raft, jitter_of
 from tallystick.consensus.raft.log import Entry, Log
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Acked,
-    Append,
-    AskVote,
+    AppendAck,
+    AppendEntries,
     Countersignature,
     Decided,
-    GiveVote,
     LogEntry,
+    RequestVote,
+    RequestVoteReply,
 )
 from tallystick.consensus.raft.state import RECORD
 from tallystick.network.proofs.certificates import majority_of
@@ -88,15 +88,15 @@ def test_a_full_pipeline_drains_and_nothing_stands_on_the_last_block(pipeline: i
 
 def test_an_entry_above_the_last_one_is_an_alarm_and_is_never_acknowledged() -> None:
     cluster = closing()
-    pass_on(cluster, Append, 0, 1)
+    pass_on(cluster, AppendEntries, 0, 1)
     block = state(cluster, 1).log.entries[-1].block
     child = make(3, block.link, 0, 77)
     cluster.lose()
-    tell(cluster, 1, 0, Append(Epoch(0), View(1), Height(2), View(1), (LogEntry(View(1), child.data),), Height(1), 9))  # fmt: skip
+    tell(cluster, 1, 0, AppendEntries(Epoch(0), View(1), Height(2), View(1), (LogEntry(View(1), child.data),), Height(1), 9))  # fmt: skip
     cluster.sync(1)
-    assert "closes the epoch" in cluster.members[NodeId(1)].alarms[-1]
+    assert "last block of the epoch" in cluster.members[NodeId(1)].alarms[-1]
     assert state(cluster, 1).halted
-    assert not wires(cluster, Acked, 1)
+    assert not wires(cluster, AppendAck, 1)
     assert state(cluster, 1).log.last_height == 2
 
 
@@ -104,9 +104,9 @@ def test_a_log_takes_nothing_above_the_last_block_of_its_epoch() -> None:
     log = Log(Height(0), View(0), GENESIS)
     last = make(1, GENESIS, 0, CLOSING)
     log.append(Entry(View(1), last))
-    with pytest.raises(InvariantError, match="above the block that closes"):
+    with pytest.raises(InvariantError, match="after the block that closes"):
         log.append(Entry(View(1), make(2, last.link, 0, 1)))
-    with pytest.raises(InvariantError, match="taken again"):
+    with pytest.raises(InvariantError, match="can be carried over"):
         log.take_again(View(1))
     assert log.take_again(View(3)) == Entry(View(3), last, carried=True)
     assert (log.last_term, log.last_link, log.last_height) == (3, last.link, 1)
@@ -121,35 +121,35 @@ def dies_before_anybody_has_it(cluster: Cluster) -> None:
 
 def dies_when_one_has_it(cluster: Cluster) -> None:
     cluster.sync(0)
-    pass_on(cluster, Append, 0, 1)
+    pass_on(cluster, AppendEntries, 0, 1)
     cluster.crash(0)
 
 
 def dies_when_all_have_it(cluster: Cluster) -> None:
     cluster.sync(0)
-    pass_on(cluster, Append, 0)
+    pass_on(cluster, AppendEntries, 0)
     cluster.crash(0)
 
 
 def dies_when_it_alone_knows_that_it_is_committed(cluster: Cluster) -> None:
     cluster.sync(0)
-    pass_on(cluster, Append, 0)
-    pass_on(cluster, Acked, to=0)
+    pass_on(cluster, AppendEntries, 0)
+    pass_on(cluster, AppendAck, to=0)
     assert state(cluster, 0).commit == 2
     cluster.crash(0)
 
 
 def dies_when_one_follower_knows_it_too(cluster: Cluster) -> None:
     leader_has_committed_it(cluster)
-    pass_on(cluster, Append, 0, 1)
+    pass_on(cluster, AppendEntries, 0, 1)
     assert state(cluster, 1).commit == 2
     cluster.crash(0, 9)
 
 
 def leader_has_committed_it(cluster: Cluster) -> None:
     cluster.sync(0)
-    pass_on(cluster, Append, 0)
-    pass_on(cluster, Acked, to=0)
+    pass_on(cluster, AppendEntries, 0)
+    pass_on(cluster, AppendAck, to=0)
 
 
 STEPS = (
@@ -199,21 +199,21 @@ def test_an_old_terms_last_block_is_never_committed_by_counting() -> None:
     cluster.members[NodeId(2)].state.clock.forget_leader()
     state(cluster, 1).clock.deadline_ms = cluster.now_ms
     cluster.tick()
-    for kind in (AskVote, GiveVote, AskVote):
+    for kind in (RequestVote, RequestVoteReply, RequestVote):
         cluster.sync(1)
         pass_on(cluster, kind)
-    pass_on(cluster, GiveVote)
+    pass_on(cluster, RequestVoteReply)
     assert state(cluster, 1).leads
     assert state(cluster, 1).progress[NodeId(2)].next == 2
-    appends = [wire.message for wire in wires(cluster, Append, 1, 2)]
+    appends = [wire.message for wire in wires(cluster, AppendEntries, 1, 2)]
     assert appends
-    assert all(isinstance(each, Append) and each.prev_height == 1 for each in appends)
+    assert all(isinstance(each, AppendEntries) and each.prev_height == 1 for each in appends)
     cluster.sync(1)
     assert state(cluster, 1).commit == 1
     # An old copy of an empty append at the place of the old entry moves nothing: terms must meet.
-    pass_on(cluster, Append, 1, 2)
+    pass_on(cluster, AppendEntries, 1, 2)
     assert last_entry(cluster, 2) == (state(cluster, 1).term, 2, True)
-    pass_on(cluster, Acked, 2, 1)
+    pass_on(cluster, AppendAck, 2, 1)
     assert state(cluster, 1).commit == 2
 
 
@@ -235,7 +235,7 @@ def test_another_last_block_at_a_committed_height_is_an_alarm() -> None:
     cluster.lose()
     other = make(2, state(cluster, 1).log.entries[0].block.link, 2, CLOSING | 99)
     row = LogEntry(View(7), other.data, True)
-    tell(cluster, 1, 2, Append(Epoch(0), View(7), Height(1), View(1), (row,), Height(1), 0))
+    tell(cluster, 1, 2, AppendEntries(Epoch(0), View(7), Height(1), View(1), (row,), Height(1), 0))
     assert "contradicts height 2" in cluster.members[NodeId(1)].alarms[-1]
 
 
@@ -249,7 +249,7 @@ def test_nothing_but_a_last_block_of_the_leaders_own_term_is_carried(
     cluster = led_by(0, closes=(9,))
     below = state(cluster, 1).log.entries[-1].block
     row = LogEntry(View(row_term), make(2, below.link, 2, nonce).data, True)
-    tell(cluster, 1, 2, Append(Epoch(0), View(7), Height(1), View(1), (row,), Height(1), 0))
+    tell(cluster, 1, 2, AppendEntries(Epoch(0), View(7), Height(1), View(1), (row,), Height(1), 0))
     notes = [note.name for note in cluster.members[NodeId(1)].notes]
     assert ("garbage" in notes) != good
     assert (state(cluster, 1).log.last_height == 2) == good
@@ -260,11 +260,15 @@ def test_the_time_of_a_last_block_that_is_taken_again_is_not_tested() -> None:
     cluster = closing()
     dies_when_one_has_it(cluster)
     cluster.lose()
-    asked: list[Judge] = []
+    asked: list[ValidateBlock] = []
 
-    def too_late(node: NodeId, judge: Judge) -> Judgement:
+    def too_late(node: NodeId, judge: ValidateBlock) -> ValidationResult:
         asked.append(judge)
-        return Judgement.REFUSE if judge.fresh and judge.block.closes else Judgement.AGREE
+        return (
+            ValidationResult.REFUSE
+            if judge.fresh and judge.block.closes
+            else ValidationResult.AGREE
+        )
 
     cluster.judgement = too_late
     cluster.settle(5_000)
@@ -275,7 +279,7 @@ def test_the_time_of_a_last_block_that_is_taken_again_is_not_tested() -> None:
 def test_a_restarted_follower_executes_the_last_block_before_it_signs_it() -> None:
     cluster = closing(members=5)
     cluster.sync(0)
-    pass_on(cluster, Append, 0)
+    pass_on(cluster, AppendEntries, 0)
     for node in range(5):
         cluster.crash(node)
     cluster.lose()
@@ -357,13 +361,13 @@ def test_a_later_epoch_is_a_hint_and_an_earlier_one_is_silence() -> None:
     engine = cluster.members[NodeId(1)].engine
 
     def told(message) -> list[api.Effect]:  # type: ignore[no-untyped-def]
-        return engine.handle(Heard(NodeId(2), MESSAGE.encode(message)), cluster.now_ms)
+        return engine.handle(MessageReceived(NodeId(2), MESSAGE.encode(message)), cluster.now_ms)
 
     for message in (
-        AskVote(Epoch(0), View(9), False, View(9), Height(9), Height(9), True),
-        Append(Epoch(0), View(9), Height(2), View(9), (), Height(2), 1),
+        RequestVote(Epoch(0), View(9), False, View(9), Height(9), Height(9), True),
+        AppendEntries(Epoch(0), View(9), Height(2), View(9), (), Height(2), 1),
         Countersignature(Epoch(0), View(1), Height(3), GENESIS, GENESIS, bytes(64)),
-        Acked(Epoch(0), View(9), Height(2), 0, Height(2)),
+        AppendAck(Epoch(0), View(9), Height(2), 0, Height(2)),
     ):
         assert told(message) == []
         assert told(replace_epoch(message, 2)) == [EpochAhead(NodeId(2))]

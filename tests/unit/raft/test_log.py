@@ -32,7 +32,7 @@ def test_only_what_follows_is_appended() -> None:
         log.append(Entry(View(2), make(3, log.last_link, 0, 9)))
     with pytest.raises(InvariantError, match="does not follow"):
         log.append(Entry(View(2), make(2, GENESIS, 0, 9)))
-    with pytest.raises(InvariantError, match="terms go back"):
+    with pytest.raises(InvariantError, match="term is lower"):
         log.append(Entry(View(1), make(2, log.last_link, 0, 9)))
 
 
@@ -94,10 +94,10 @@ def test_loyalty_lasts_the_least_wait_and_ends_with_the_connection() -> None:
     waiting = clock()
     waiting.restart(0)
     waiting.heard_leader(100)
-    assert waiting.is_loyal(299)
-    assert not waiting.is_loyal(300)
+    assert waiting.sticks_to_leader(299)
+    assert not waiting.sticks_to_leader(300)
     waiting.lost_leader(150)
-    assert not waiting.is_loyal(151)
+    assert not waiting.sticks_to_leader(151)
     assert waiting.deadline_ms == 150 + 200 // 3
 
 

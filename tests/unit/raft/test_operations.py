@@ -5,11 +5,11 @@ import pytest
 from tallystick.consensus.api import HandOver, Tick
 from tallystick.consensus.raft.messages import (
     TERMS_AHEAD_MAX,
-    Acked,
-    Append,
-    AskVote,
-    Nack,
-    StandNow,
+    AppendAck,
+    AppendEntries,
+    AppendReject,
+    RequestVote,
+    TimeoutNow,
 )
 from tallystick.consensus.raft.state import READS_MAX
 from tallystick.network.wire.ids import Height, View
@@ -25,17 +25,17 @@ def test_a_read_is_confirmed_by_a_majority_that_answered_after_it() -> None:
     cluster = led_by(0)
     round_ = cluster.read(0)
     assert confirmed(cluster, 0) == {}
-    pass_on(cluster, Append, to=1)
-    pass_on(cluster, Acked, sender=1)
+    pass_on(cluster, AppendEntries, to=1)
+    pass_on(cluster, AppendAck, sender=1)
     assert confirmed(cluster, 0) == {round_: 1}
 
 
 def test_an_answer_from_before_the_read_confirms_nothing() -> None:
     cluster = led_by(0)
     cluster.tick(60)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     round_ = cluster.read(0)
-    pass_on(cluster, Acked)  # to the heartbeat from before
+    pass_on(cluster, AppendAck)  # to the heartbeat from before
     assert confirmed(cluster, 0) == {}
     cluster.quiesce()
     assert confirmed(cluster, 0) == {round_: 1}
@@ -76,7 +76,9 @@ def test_a_question_leaves_what_is_on_its_way_alone() -> None:
         cluster.read(0)
     leader = cluster.members[cluster.ids[0]].state
     assert not any(progress.probing for progress in leader.progress.values())
-    with_entries = [w for w in wires(cluster, Append, to=1) if getattr(w.message, "entries", ())]
+    with_entries = [
+        w for w in wires(cluster, AppendEntries, to=1) if getattr(w.message, "entries", ())
+    ]
     assert len(with_entries) == 1
 
 
@@ -117,11 +119,11 @@ def test_only_a_leader_with_a_commit_of_its_own_term_takes_a_read() -> None:
     leader.state.clock.deadline_ms = cluster.now_ms
     cluster.tick()
     for _ in range(10):
-        drop(cluster, lambda wire: isinstance(wire.message, Append))
+        drop(cluster, lambda wire: isinstance(wire.message, AppendEntries))
         for node in (1, 2):
             cluster.sync(node)
         for wire in list(cluster.wires):
-            if not isinstance(wire.message, Append):
+            if not isinstance(wire.message, AppendEntries):
                 cluster.deliver(wire)
     assert leader.state.leads
     cluster.read(1)
@@ -155,7 +157,7 @@ def test_a_member_that_lags_is_brought_up_to_date_before_it_may_stand() -> None:
     cluster = led_by(0)
     cluster.work(0)
     cluster.feed(0, HandOver(cluster.ids[1]))
-    assert not wires(cluster, StandNow)
+    assert not wires(cluster, TimeoutNow)
     cluster.work(0)
     assert cluster.members[cluster.ids[0]].state.log.last_height == 2, (
         "nothing is proposed meanwhile"
@@ -192,8 +194,8 @@ def test_without_a_name_it_goes_to_the_longest_log_that_is_connected() -> None:
     drop(cluster, lambda wire: wire.to == 2)
     cluster.sync(0)
     for node in (3, 4):
-        pass_on(cluster, Append, to=node)
-    pass_on(cluster, Acked)
+        pass_on(cluster, AppendEntries, to=node)
+    pass_on(cluster, AppendAck)
     cluster.feed(0, HandOver())
     cluster.quiesce()
     assert cluster.leader == 3
@@ -215,11 +217,11 @@ def test_a_term_out_of_reach_is_garbage_and_leaves_us_terms_to_stand_in(ahead: i
     member = cluster.members[cluster.ids[1]]
     term = View(member.state.term + ahead)
     epoch = member.state.setup.epoch
-    tell(cluster, 1, 2, AskVote(epoch, term, False, term, Height(9), Height(0), True))
+    tell(cluster, 1, 2, RequestVote(epoch, term, False, term, Height(9), Height(0), True))
     if ahead > TERMS_AHEAD_MAX:
         assert member.notes[-1].name == "garbage"
         assert member.state.term == 1
-        tell(cluster, 1, 2, Nack(epoch, View(2**63 - 1), Height(0), Height(0), View(0), 0))
+        tell(cluster, 1, 2, AppendReject(epoch, View(2**63 - 1), Height(0), Height(0), View(0), 0))
         assert member.state.term == 1
     else:
         assert member.state.term == term

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallystick.consensus.api import Judgement
-from tallystick.consensus.raft.messages import Append, GiveVote
+from tallystick.consensus.api import ValidationResult
+from tallystick.consensus.raft.messages import AppendEntries, RequestVoteReply
 from tallystick.consensus.raft.state import RECORD
 from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.owner import Wire
@@ -36,7 +36,7 @@ def test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself() -> 
     cluster.restart(2)
     cluster.settle(5_000)
     assert not any(member.state.leads for member in cluster.members.values() if member.up)
-    assert not wires(cluster, GiveVote, sender=1)
+    assert not wires(cluster, RequestVoteReply, sender=1)
     cluster.crash(1)
     cluster.restart(1)  # and it does not forget that
     record = cluster.members[cluster.ids[1]].disk.record
@@ -56,7 +56,7 @@ def test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat(
 ) -> None:
     """It holds the first of them and can execute none, so it acknowledges only what it had before."""
     cluster = led_by(0)
-    cluster.judgement = lambda node, judge: None if node == 2 else Judgement.AGREE
+    cluster.judgement = lambda node, judge: None if node == 2 else ValidationResult.AGREE
     # The transactions that it lacks are on their way, and its peers are slow to answer.
     monkeypatch.setattr(cluster, "_try_locally", lambda member, step: None)
     monkeypatch.setattr(cluster, "catch_up", lambda node, peer: False)
@@ -71,7 +71,7 @@ def test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat(
     deliver, asked = cluster.deliver, []
 
     def count(wire: Wire, keep: bool = False) -> None:
-        if isinstance(wire.message, Append) and wire.to == 2:
+        if isinstance(wire.message, AppendEntries) and wire.to == 2:
             asked.append(cluster.now_ms)
         deliver(wire, keep)
 

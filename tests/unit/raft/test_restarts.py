@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallystick.consensus.api import CaughtUp, Heard, Judgement
-from tallystick.consensus.raft.messages import MESSAGE, Acked, Append, Decided
+from tallystick.consensus.api import CaughtUp, MessageReceived, ValidationResult
+from tallystick.consensus.raft.messages import MESSAGE, AppendAck, AppendEntries, Decided
 from tallystick.consensus.raft.state import KEPT_BELOW_FINAL, RECORD
 from tallystick.network.wire.faults import OperationalError
 from tallystick.network.wire.ids import NodeId
@@ -15,14 +15,14 @@ def test_nothing_is_acknowledged_before_it_is_durable() -> None:
     """etcd 14370: an acknowledgement of what a crash then loses."""
     cluster = led_by(0)
     cluster.work(0)
-    for wire in wires(cluster, Append):
+    for wire in wires(cluster, AppendEntries):
         cluster.deliver(wire)
-    assert not wires(cluster, Acked)
+    assert not wires(cluster, AppendAck)
     cluster.crash(1, synced=0)
     cluster.restart(1)
     assert link_at(cluster, 1, 2) is None
     cluster.sync(2)
-    assert wires(cluster, Acked, sender=2)
+    assert wires(cluster, AppendAck, sender=2)
     cluster.crash(2)
     cluster.restart(2)
     assert link_at(cluster, 2, 2) == link_at(cluster, 0, 2)
@@ -31,8 +31,8 @@ def test_nothing_is_acknowledged_before_it_is_durable() -> None:
 def test_a_leader_counts_itself_only_when_its_own_disk_has_the_block() -> None:
     cluster = led_by(0, members=3)
     cluster.work(0)
-    pass_on(cluster, Append, to=1)
-    for wire in wires(cluster, Acked, sender=1):
+    pass_on(cluster, AppendEntries, to=1)
+    for wire in wires(cluster, AppendAck, sender=1):
         cluster.deliver(wire)
     state = cluster.members[cluster.ids[0]].state
     assert (state.own_match, state.commit) == (1, 1)
@@ -83,7 +83,7 @@ def test_a_log_whose_block_is_missing_refuses_to_start() -> None:
     """What was acknowledged is gone: to vote now would be amnesia (etcd 10166, fabric 3639)."""
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     disk = cluster.members[cluster.ids[1]].disk
     lost = link_at(cluster, 1, 2)
     cluster.crash(1)
@@ -192,8 +192,8 @@ def test_two_snapshots_in_a_row_leave_the_later_one() -> None:
     assert member.state.log.last_height == second.height
 
 
-def _heard(sender: int, message: Decided) -> Heard:
-    return Heard(NodeId(sender), MESSAGE.encode(message))
+def _heard(sender: int, message: Decided) -> MessageReceived:
+    return MessageReceived(NodeId(sender), MESSAGE.encode(message))
 
 
 def test_catching_up_past_a_tail_of_our_own_drops_the_tail() -> None:
@@ -225,7 +225,7 @@ def test_a_certificate_that_overtakes_a_truncation_leaves_neither_tail_nor_repla
     cluster.crash(0)
     cluster.elect(1)
     cluster.restart(0)
-    cluster.judgement = lambda node, judge: None if node == 0 else Judgement.AGREE
+    cluster.judgement = lambda node, judge: None if node == 0 else ValidationResult.AGREE
     member = cluster.members[cluster.ids[0]]
     while not member.state.incoming:
         cluster.tick(5)
@@ -244,7 +244,7 @@ def test_a_certificate_that_overtakes_a_truncation_leaves_neither_tail_nor_repla
     assert not member.state.incoming
     assert member.state.log.last_link == certificate.link
     cluster.crash(0, synced and len(member.steps))
-    cluster.judgement = lambda node, judge: Judgement.AGREE
+    cluster.judgement = lambda node, judge: ValidationResult.AGREE
     cluster.restart(0)
     again = cluster.members[cluster.ids[0]].state
     if synced:
@@ -260,7 +260,7 @@ def test_a_certificate_that_overtakes_a_truncation_leaves_neither_tail_nor_repla
 def test_a_restarted_leader_of_an_old_tail_executes_it_before_it_opens_its_term() -> None:
     cluster = led_by(0)
     cluster.work(0)
-    pass_on(cluster, Append)
+    pass_on(cluster, AppendEntries)
     cluster.sync(0)
     drop(cluster, lambda wire: True)
     for node in cluster.ids:
@@ -275,6 +275,6 @@ def test_a_restarted_leader_of_an_old_tail_executes_it_before_it_opens_its_term(
     assert cluster.heights() == [1, 1, 1]
     for node in cluster.ids:
         cluster.judge_now(node)
-    cluster.judgement = lambda node, judge: Judgement.AGREE
+    cluster.judgement = lambda node, judge: ValidationResult.AGREE
     cluster.settle(3_000)
     assert min(cluster.heights()) >= 3

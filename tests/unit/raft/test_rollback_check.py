@@ -4,16 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from tallystick.consensus.accountability.rollback_check import AskSigned, ShowSigned
-from tallystick.consensus.api import Heard, Tick
+from tallystick.consensus.accountability.rollback_check import (
+    SignedStatementsReply,
+    SignedStatementsRequest,
+)
+from tallystick.consensus.api import MessageReceived, Tick
 from tallystick.consensus.raft.messages import (
     MESSAGE,
-    Acked,
-    Append,
-    AskVote,
+    AppendAck,
+    AppendEntries,
+    AppendReject,
     Countersignature,
-    GiveVote,
-    Nack,
+    RequestVote,
+    RequestVoteReply,
 )
 from tallystick.consensus.stalls import Phase
 from tallystick.network.wire.faults import InvariantError
@@ -22,7 +25,7 @@ from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.owner import Disk
 from tests.unit.raft.plays import drop, led_by, pass_on, tell, wires
 
-PROMISES = (Acked, Nack, Countersignature, AskVote, GiveVote)
+PROMISES = (AppendAck, AppendReject, Countersignature, RequestVote, RequestVoteReply)
 
 
 def copy(cluster: Cluster, node: int) -> Disk:
@@ -74,21 +77,26 @@ def test_nothing_is_promised_before_one_less_than_a_majority_have_answered(
     cluster = led_by(0, members)
     restarted(cluster, 1)
     term = cluster.members[NodeId(0)].state.term
-    asked = wires(cluster, AskSigned, sender=1)
+    asked = wires(cluster, SignedStatementsRequest, sender=1)
     assert [wire.to for wire in asked] == [node for node in range(members) if node != 1]
-    tell(cluster, 1, 2, AskVote(Epoch(0), View(term + 1), False, term, Height(9), Height(9), True))
-    assert pass_on(cluster, Append, to=1)
+    tell(
+        cluster,
+        1,
+        2,
+        RequestVote(Epoch(0), View(term + 1), False, term, Height(9), Height(9), True),
+    )
+    assert pass_on(cluster, AppendEntries, to=1)
     for count, question in enumerate(asked[:needed]):
         cluster.sync(1)
         assert wires(cluster, PROMISES, sender=1) == []
         told = cluster.members[NodeId(1)].engine.status().waiting
         assert (told.phase, told.needed) == (Phase.ROLLBACK_CHECK, needed - count)
-        assert "asking peers what this key has signed" in told.unblocks
+        assert "rollback check replies" in told.unblocks
         cluster.deliver(question)
-        pass_on(cluster, ShowSigned, to=1)
+        pass_on(cluster, SignedStatementsReply, to=1)
     assert phase(cluster, 1) is not Phase.ROLLBACK_CHECK
     cluster.sync(1)
-    assert wires(cluster, Acked, sender=1), "what came meanwhile is answered now"
+    assert wires(cluster, AppendAck, sender=1), "what came meanwhile is answered now"
 
 
 def test_a_network_that_starts_together_does_not_wait_for_itself() -> None:
@@ -128,7 +136,7 @@ def test_a_lost_question_is_asked_again_with_the_next_heartbeat_and_nobody_stand
         assert member.engine.deadline_ms > cluster.now_ms
         cluster.now_ms = member.engine.deadline_ms
         cluster.feed(1, Tick())
-    assert len(wires(cluster, AskSigned, sender=1)) == 2
+    assert len(wires(cluster, SignedStatementsRequest, sender=1)) == 2
     assert not [note for note in member.notes if note.name == "pre-vote"]
     cluster.quiesce()
     assert phase(cluster, 1) is not Phase.ROLLBACK_CHECK
@@ -137,9 +145,9 @@ def test_a_lost_question_is_asked_again_with_the_next_heartbeat_and_nobody_stand
 def test_a_promise_before_the_answers_is_a_broken_invariant() -> None:
     cluster = led_by(0)
     restarted(cluster, 1)
-    with pytest.raises(InvariantError, match="before the peers were asked"):
-        cluster.members[NodeId(1)].state.promise(
-            Nack(Epoch(0), View(1), Height(1), Height(0), View(0), 0)
+    with pytest.raises(InvariantError, match="before the rollback check"):
+        cluster.members[NodeId(1)].state.send_after_sync(
+            AppendReject(Epoch(0), View(1), Height(1), Height(0), View(0), 0)
         )
 
 
@@ -185,23 +193,23 @@ def test_who_answers_late_halts_it_still() -> None:
     cluster.settle(3_000)
     settled(cluster)
     set_back(cluster, 2, before)
-    pass_on(cluster, AskSigned, sender=2)
-    pass_on(cluster, ShowSigned, sender=1, to=2)
+    pass_on(cluster, SignedStatementsRequest, sender=2)
+    pass_on(cluster, SignedStatementsReply, sender=1, to=2)
     assert phase(cluster, 2) is not Phase.ROLLBACK_CHECK
-    pass_on(cluster, ShowSigned, sender=0, to=2)
+    pass_on(cluster, SignedStatementsReply, sender=0, to=2)
     assert_halted(cluster, 2)
 
 
 def test_what_it_signs_after_its_start_is_no_surprise_in_a_late_answer() -> None:
     cluster = led_by(0)
     restarted(cluster, 1)
-    late = next(wire for wire in wires(cluster, AskSigned, sender=1) if wire.to == 2)
+    late = next(wire for wire in wires(cluster, SignedStatementsRequest, sender=1) if wire.to == 2)
     cluster.wires.remove(late)
     cluster.quiesce()
     settled(cluster, 2)
-    cluster.feed(2, Heard(late.sender, late.data))
-    shown = wires(cluster, ShowSigned, sender=2, to=1)[0].message
-    assert isinstance(shown, ShowSigned)
+    cluster.feed(2, MessageReceived(late.sender, late.data))
+    shown = wires(cluster, SignedStatementsReply, sender=2, to=1)[0].message
+    assert isinstance(shown, SignedStatementsReply)
     assert shown.statements[0].height == cluster.heights()[1]
     cluster.quiesce()
     assert cluster.members[NodeId(1)].alarms == []
@@ -214,7 +222,10 @@ def test_power_that_fails_while_it_asks_does_not_make_it_forget_the_question() -
     cluster.elect(2)
     set_back(cluster, 1, before)
     guard = before.guard
-    drop(cluster, lambda wire: isinstance(wire.message, AskSigned | ShowSigned))
+    drop(
+        cluster,
+        lambda wire: isinstance(wire.message, SignedStatementsRequest | SignedStatementsReply),
+    )
     certificate = cluster.members[NodeId(0)].certificate
     assert certificate is not None
     cluster.members[NodeId(1)].behind = certificate
@@ -258,6 +269,10 @@ def test_questions_of_another_epoch_are_not_answered() -> None:
     cluster.asks_at_once = False
     cluster.lose()
     for epoch in (0, 1):
-        cluster.feed(0, Heard(NodeId(1), MESSAGE.encode(AskSigned(Epoch(epoch), 7))))
-        shown = [wire.message for wire in wires(cluster, ShowSigned)]
-        assert [message.epoch for message in shown if isinstance(message, ShowSigned)] == [0]
+        cluster.feed(
+            0, MessageReceived(NodeId(1), MESSAGE.encode(SignedStatementsRequest(Epoch(epoch), 7)))
+        )
+        shown = [wire.message for wire in wires(cluster, SignedStatementsReply)]
+        assert [
+            message.epoch for message in shown if isinstance(message, SignedStatementsReply)
+        ] == [0]

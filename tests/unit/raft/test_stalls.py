@@ -1,7 +1,13 @@
 """Each way in which a Raft network can stand still, and whom a member then names."""
 
-from tallystick.consensus.api import Judgement
-from tallystick.consensus.raft.messages import Acked, Append, AskVote, Countersignature, GiveVote
+from tallystick.consensus.api import ValidationResult
+from tallystick.consensus.raft.messages import (
+    AppendAck,
+    AppendEntries,
+    Countersignature,
+    RequestVote,
+    RequestVoteReply,
+)
 from tallystick.consensus.stalls import Phase, Waiting
 from tallystick.network.wire.ids import Height, View
 from tests.unit.raft.cluster import Cluster
@@ -41,7 +47,7 @@ def test_a_leader_whose_own_disk_is_late_is_among_the_awaited() -> None:
 def test_a_leader_names_whose_countersignature_is_missing() -> None:
     cluster = led_by(0)
     cluster.work(0)
-    pump(cluster, Append, Acked)
+    pump(cluster, AppendEntries, AppendAck)
     told = waiting(cluster, 0)
     assert (told.phase, told.awaited, told.needed) == (Phase.COUNTERSIGNATURES, (1, 2), 1)
     pump(cluster, Countersignature)
@@ -53,23 +59,23 @@ def test_a_follower_names_its_leader_until_it_hears_what_is_committed() -> None:
     told = waiting(cluster, 1)
     assert (told.phase, told.awaited, told.needed) == (Phase.PROPOSAL, (0,), 1)
     cluster.work(0)
-    pump(cluster, Append)
+    pump(cluster, AppendEntries)
     told = waiting(cluster, 1)
     assert (told.phase, told.awaited) == (Phase.APPEND_ACKS, (0,))
 
 
 def test_a_follower_that_has_not_judged_the_block_names_itself() -> None:
     cluster = led_by(0)
-    cluster.judgement = lambda node, _: None if node == 1 else Judgement.AGREE
+    cluster.judgement = lambda node, _: None if node == 1 else ValidationResult.AGREE
     cluster.work(0)
-    pump(cluster, Append)
+    pump(cluster, AppendEntries)
     told = waiting(cluster, 1)
     assert (told.phase, told.awaited, told.needed) == (Phase.JUDGEMENT, (1,), 1)
 
 
 def test_a_candidate_names_whose_vote_is_missing() -> None:
     cluster = Cluster(3)
-    while not wires(cluster, AskVote):
+    while not wires(cluster, RequestVote):
         cluster.tick(20)
     candidate = cluster.wires[0].sender
     others = tuple(node for node in cluster.ids if node != candidate)
@@ -85,8 +91,13 @@ def test_a_lost_election_says_that_the_next_one_comes() -> None:
     state = cluster.members[candidate].state
     for other in cluster.ids:
         if other != candidate:
-            tell(cluster, candidate, other, GiveVote(state.setup.epoch, state.term, True, False))
-    assert "the next comes by itself" in waiting(cluster, candidate).unblocks
+            tell(
+                cluster,
+                candidate,
+                other,
+                RequestVoteReply(state.setup.epoch, state.term, True, False),
+            )
+    assert "the next one starts automatically" in waiting(cluster, candidate).unblocks
 
 
 def test_without_a_leader_the_others_are_awaited() -> None:
@@ -105,10 +116,15 @@ def test_without_a_majority_the_missing_connections_are_named() -> None:
 def test_two_leaders_of_one_term_wait_for_people() -> None:
     cluster = led_by(0)
     state = cluster.members[cluster.ids[2]].state
-    tell(cluster, 2, 1, Append(state.setup.epoch, state.term, Height(1), View(1), (), Height(1), 1))
+    tell(
+        cluster,
+        2,
+        1,
+        AppendEntries(state.setup.epoch, state.term, Height(1), View(1), (), Height(1), 1),
+    )
     told = waiting(cluster, 2)
     assert (told.phase, told.awaited, told.needed) == (Phase.PEOPLE, (), 0)
-    assert "both lead term 1" in told.unblocks
+    assert "both claim to be the leader of term 1" in told.unblocks
 
 
 def test_since_is_when_the_work_came_and_an_election_does_not_move_it() -> None:

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from random import Random
 
-from tallystick.consensus.api import HandOver, Judgement, Timing
+from tallystick.consensus.api import HandOver, Timing, ValidationResult
 from tallystick.consensus.raft.state import Tuning
 from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.owner import hold
@@ -43,7 +43,7 @@ def walk(seed: int, steps: int = STEPS, closes: tuple[int, ...] = ()) -> Outcome
         closes=closes,
     )
     slow = draw.choice((0.0, 0.1, 0.5))
-    cluster.judgement = lambda node, judge: None if draw.random() < slow else Judgement.AGREE
+    cluster.judgement = lambda node, judge: None if draw.random() < slow else ValidationResult.AGREE
     rates = {
         "deliver": 40,
         "sync": 25,
@@ -132,7 +132,7 @@ def _sides(cluster: Cluster, draw: Random) -> tuple[Collection[int], Collection[
 
 def calm(cluster: Cluster) -> Outcome:
     """All faults stop: within a bound everybody stands at one height, at least three blocks on."""
-    cluster.judgement = lambda node, judge: Judgement.AGREE
+    cluster.judgement = lambda node, judge: ValidationResult.AGREE
     cluster.partition()
     crashes = sum(not member.up for member in cluster.members.values())
     for node in cluster.ids:

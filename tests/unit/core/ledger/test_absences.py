@@ -243,6 +243,6 @@ def test_a_row_that_is_not_what_was_consumed_halts_before_a_leaf_is_hashed(lab: 
     blocks = OPEN_WINDOW.decode(rows[schema.RECORD + window_key(start_ms)]).blocks
     rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
     ledger = Ledger(lab.genesis, MemoryStore(rows))
-    with pytest.raises(InvariantError, match="commits to"):
+    with pytest.raises(InvariantError, match="do not match its record"):
         close(ledger, start_ms + 2 * WINDOW_MS)
     assert blocks >= 1

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from tallystick.consensus.api import Judge
+from tallystick.consensus.api import ValidateBlock
 from tallystick.consensus.pbft.messages import Disagree, Proposal, Vote
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.ids import BodyId, Epoch, Height, Link, NodeId, View
@@ -315,7 +315,9 @@ def test_a_known_header_with_another_result_does_not_take_the_layer_away(stage: 
     assert link in ledger.layers
     child = ledger.execute(link, stage.lab.now_ms, NodeId(0), [])
     false = replace(data, result=replace(data.result, state_root=b"\x66" * 32))
-    judged = judging.judge(Judge(View(4), block_of(false), False, 0), stage.lab.now_ms, Step())
+    judged = judging.validate(
+        ValidateBlock(View(4), block_of(false), False, 0), stage.lab.now_ms, Step()
+    )
     assert judged is not None
     assert judged.verdict.value == "disagree"
     assert link in ledger.layers

@@ -270,7 +270,7 @@ def test_a_ledger_that_does_not_say_what_was_signed_does_not_start() -> None:
     lab.crash(2)
     lab.box(2).store.write([{schema.CHECKPOINT_SAID: SHARE.encode(forged)}])
     lab.box(2).store.release(lab.box(2).store.mark)
-    with pytest.raises(InvariantError, match="our ledger does not say"):
+    with pytest.raises(InvariantError, match="does not match its ledger"):
         lab.start(2)
 
 

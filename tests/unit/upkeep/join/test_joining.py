@@ -250,7 +250,7 @@ def test_a_peer_that_does_not_wait_is_not_answered_any_more(lab: Lab) -> None:
     served, judging = Served(), Judging(ledger, Mempool(NodeId(0)))
     for _ in range(EARLY_MAX + 2):
         served.answer(asked, NodeId(1), ledger, judging, lab.now_ms, step)
-    assert [note.name for note in step.trace] == ["peer-asks-too-much"]
+    assert [note.name for note in step.trace_events] == ["peer-asks-too-much"]
 
 
 def test_few_states_are_held_one_for_each_peer_and_none_for_ever(lab: Lab) -> None:
