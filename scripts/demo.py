@@ -1,7 +1,9 @@
-"""The demos: `./scripts/demo` plays the first one, `./scripts/demo NAME` any of them, `./scripts/demo --list` names them.
+"""Runs the demos: `./scripts/demo` runs the default one, `./scripts/demo NAME` runs another, and
+`./scripts/demo --list` lists them.
 
-A demo is a function from (stage, options) to an exit status, in a file of its own, entered in `PLAYS`. It makes its network in
-a folder of its own and ends what it started, unless it is told to keep it.
+A demo is a function from (stage, options) to an exit status. Each has its own module and an entry
+in `PLAYS`. It creates a network in a separate directory and stops every process that it started,
+unless `--keep` is given.
 """
 
 import argparse
@@ -15,31 +17,31 @@ from localnet.network import Trouble
 
 PLAYS: dict[str, tuple[str, Callable[[Stage, argparse.Namespace], int]]] = {
     "settlement": (
-        "four banks settle a day of payments and lose their leader in the middle",
+        "four banks settle a day of payments while the leader crashes",
         settlement.play,
     ),
     "ledger": (
-        "a lost payment, a newcomer, a stolen disk, a flipped bit, a backup: what a bank can prove then",
+        "recover from a lost payment, a stolen disk and data corruption",
         ledger.play,
     ),
     "upgrade": (
-        "a network of the last release goes over to this one while it settles, and raises its level",
+        "upgrade from the previous release while payments continue",
         upgrade.play,
     ),
     "waiting": (
-        "a rule asks a person: payments wait, two people let one go, one is refused, one lapses",
+        "hold payments for manual review; release, deny or let them expire",
         waiting.play,
     ),
     "iso": (
-        "a day of ISO 20022 messages between four banks' hubs, one of which is killed; then a customer is forgotten",
+        "exchange ISO 20022 messages, crash a gateway, erase a customer",
         iso.play,
     ),
     "fraud": (
-        "a model is trained and approved, notices a ring of mules, says why, and is taken back when payments drift",
+        "train a fraud model, detect money mules, roll back after drift",
         fraud.play,
     ),
     "services": (
-        "a bank's back end with real servers, each of which dies once while the banks pay",
+        "crash each of a bank's back-end services while payments continue",
         services.play,
     ),
 }
@@ -48,31 +50,35 @@ FIRST = "settlement"
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        description="Play a demo of Tallystick on this machine.",
+        description="Run a Tallystick demo on this machine.",
         epilog="\n".join(f"  {name:12} {what}" for name, (what, _) in PLAYS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
-        "name", nargs="?", default=FIRST, choices=list(PLAYS), help=f"which demo (default: {FIRST})"
+        "name",
+        nargs="?",
+        default=FIRST,
+        choices=list(PLAYS),
+        help=f"the demo to run (default: {FIRST})",
     )
-    parser.add_argument("--list", action="store_true", help="name the demos and stop")
+    parser.add_argument("--list", action="store_true", help="list the demos and exit")
     parser.add_argument(
-        "--keep", action="store_true", help="leave the network running and say how to use it"
+        "--keep", action="store_true", help="leave the network running and show how to use it"
     )
     parser.add_argument(
         "--engine",
         choices=("pbft", "raft"),
         default="pbft",
-        help="how blocks are agreed on; raft survives crashes only (default: pbft)",
+        help="consensus engine; raft tolerates crashes but not malicious validators (default: pbft)",
     )
     parser.add_argument(
-        "--json", type=Path, metavar="FILE", help="write the closing table for machines"
+        "--json", type=Path, metavar="FILE", help="write the summary to FILE as JSON"
     )
     parser.add_argument(
         "--folder",
         type=Path,
         default=Path("tallystick-demo"),
-        help="where the network lives; made anew each time (default: ./tallystick-demo)",
+        help="directory for the network's files; recreated on each run (default: ./tallystick-demo)",
     )
     options = parser.parse_args()
     stage = Stage()

@@ -1,1 +1,1 @@
-"""The demos that `./scripts/demo` plays, and what they share."""
+"""The demos that `./scripts/demo` runs, and their shared helpers."""

@@ -1,7 +1,8 @@
-"""The services around a network, as the demo of all services needs them: started, told to nodes and books, killed, and started again.
+"""Starts, configures, kills and restarts the back-end services for the `services` demo.
 
-Each is started by the function that `./scripts/services` uses, in a folder of the demo's own. Nodes, books and the relay hear of them by their
-configuration files, as an operator would tell them. Not here: what is shown (`demos.services`).
+Each service is started by the same function that `./scripts/services` uses, in a directory reserved
+for the demo. The nodes, the books service and the relay are connected to the services through their
+configuration files, as in production. The demo's output is in `demos.services`.
 """
 
 import signal
@@ -20,7 +21,7 @@ from servers.keeping import Kept
 from servers.keycloak_realms import SignOn, add_network
 
 BANK = "bank-a"
-"""Whose own issuer signs its people and apps on."""
+"""The bank whose identity provider authenticates users and apps in the demo."""
 RELAY = "relay"
 SERVICES = (
     "keycloak",
@@ -43,12 +44,12 @@ PORTS = {
     "prometheus": 35,
     "relay": 40,
 }
-"""What is added to the first port."""
+"""Each service's offset from the base port."""
 
 
 @dataclass
 class BackEnd:
-    """All services of one network."""
+    """The back-end services of one network."""
 
     folder: Path
     network: LocalNetwork
@@ -67,7 +68,9 @@ class BackEnd:
             patroni.stop(self.kept(name))
 
     def remove_old(self) -> None:
-        """End and forget what an earlier demo left; the issuer stays, since its first start takes longest."""
+        """Stop and delete the services left by an earlier run. Keycloak's files are kept, because
+        its first start is the slowest.
+        """
         self.stop()
         for name in _STARTS:
             self.kept(name).remove()
@@ -97,7 +100,7 @@ class BackEnd:
         return prometheus.Pair(self.kept("prometheus"), self.port_of("prometheus"))
 
     def start(self, name: str) -> None:
-        """Have a service running, also after it was killed, and return when it does its work."""
+        """Start or restart a service, and wait until it is ready."""
         if name == BOOKS:
             self.network.start(BOOKS)
             self.network.wait_ready(BOOKS)
@@ -109,12 +112,14 @@ class BackEnd:
             _STARTS[name](self.kept(name), self.port_of(name), self.network.folder)
 
     def sign_on(self) -> SignOn:
-        """The bank's realm, made for this network."""
+        """Create the bank's Keycloak realm for this network."""
         issuer = keycloak.start_server(self.kept("keycloak"))
         return add_network(issuer, self.network.folder, [BANK])[BANK]
 
     def tell(self, sign_on: SignOn) -> None:
-        """Nodes and books hear of database, cache, limits and issuer. They read it when they start."""
+        """Add the database, cache, rate-limit store and identity provider to the configuration of
+        the nodes and the books service. The settings take effect at their next start.
+        """
         trio, cache = self.databases, self.cache.url
         common = f'issuers = "{sign_on.issuers}"', f'limits_store = "{cache}"'
         for name in self.network.members:
@@ -125,11 +130,13 @@ class BackEnd:
             f'database = "{trio.url("tallystick", "read-write")}"',
             f'replica = "{trio.url("tallystick", "prefer-standby")}"',
             f'cache = "{cache}"',
-            "cache_mb = 0",  # what the books remember by themselves they would not offer to Redis again
+            "cache_mb = 0",  # Entries in the in-process cache would not be written to Redis again.
         )
 
     def _start_relay(self) -> None:
-        """Have `tallystick relay run` beside the books, and return once it publishes."""
+        """Start `tallystick relay run` alongside the books service, and wait until it is
+        publishing.
+        """
         folder = self.network.folder / RELAY
         folder.mkdir(exist_ok=True)
         listen, log = f"127.0.0.1:{self.port_of(RELAY)}", folder / "relay.log"
@@ -147,12 +154,12 @@ class BackEnd:
 
         def ready() -> bool:
             if self.relay is not None and self.relay.poll() is not None:
-                raise Trouble(f"the relay has ended:\n{tail(log)}")
+                raise Trouble(f"the relay exited unexpectedly:\n{tail(log)}")
             with suppress(OSError), urllib.request.urlopen(f"http://{listen}/readyz", timeout=2):
                 return True
             return False
 
-        wait_until(ready, f"the relay does not go on: see {log}", SERVES_S)
+        wait_until(ready, f"the relay did not become ready; see {log}", SERVES_S)
 
     def stop_relay(self, how: signal.Signals = signal.SIGTERM) -> None:
         if self.relay is not None:
@@ -161,12 +168,14 @@ class BackEnd:
             self.relay = None
 
     async def entries(self) -> list[dict[str, Any]]:
-        """What all events in Kafka say, each account's in order."""
+        """Return the data of all events in Kafka. The events of each account are in order."""
         found = [event.get_data() for event in await self.broker.events()]
         return [data for data in found if isinstance(data, dict)]
 
     def kill(self, name: str) -> None:
-        """SIGKILL to all processes of a service; of PostgreSQL, to those of the primary's machine."""
+        """Send SIGKILL to all processes of a service. For PostgreSQL, only the primary is
+        killed.
+        """
         if name == BOOKS:
             self.network.kill(BOOKS)
         elif name == RELAY:
@@ -174,7 +183,7 @@ class BackEnd:
         elif name == "postgres":
             patroni.crash("primary", self.kept(name))
         elif not self.kept(name).stop(signal.SIGKILL):
-            raise Trouble(f"{name} did not run")
+            raise Trouble(f"cannot kill {name}: it is not running")
 
 
 _STARTS: dict[str, Callable[[Kept, int, Path | None], list[str]]] = {
@@ -188,7 +197,9 @@ _STARTS: dict[str, Callable[[Kept, int, Path | None], list[str]]] = {
 
 
 def add_settings(file: Path, *lines: str) -> None:
-    """Put settings into a TOML file, above its first table, in the place of what it says under the same names."""
+    """Add settings to a TOML file above its first table, replacing existing settings with the same
+    names.
+    """
     names = {line.partition("=")[0].strip() for line in lines}
     kept = [
         line

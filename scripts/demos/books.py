@@ -1,7 +1,8 @@
-"""The demo's second opinion: what a day of payments must end in, from its CSV file alone.
+"""Computes the expected result of the demo's day of payments from the CSV file alone.
 
-Nothing of Tallystick is imported here, so that equal balances mean something. Amounts are whole minor units, read as text.
-The lines may be taken in any order: the file is made so (`demos/day.py`), and a test shuffles it.
+This module imports nothing from Tallystick, so it is an independent check of the ledger. Amounts
+are parsed from text into integer minor units. The result does not depend on the order of the rows:
+`demos/day.py` generates the file that way, and a test shuffles it.
 """
 
 import csv
@@ -14,7 +15,7 @@ ISSUER = "central-bank"
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the file. `amount_minor` in hundredths of the asset's unit."""
+    """One row of the CSV file. `amount_minor` is in hundredths of the asset's unit."""
 
     id: str
     payer: str
@@ -25,26 +26,28 @@ class Row:
 
     @property
     def message(self) -> tuple[str, ...]:
-        """Two rows with the same message are one payment, sent twice."""
+        """The fields that identify a payment. Rows that agree on all of them are duplicates."""
         return (self.payer, self.id, self.receiver, self.asset, str(self.amount_minor), self.remark)
 
 
 @dataclass(slots=True)
 class Books:
     balances: dict[tuple[str, str], int] = field(default_factory=dict)
-    """(account, asset) → minor units."""
+    """Balance in minor units, by (account, asset)."""
     supply: dict[str, int] = field(default_factory=dict)
     settled: int = 0
     rejected: dict[str, int] = field(default_factory=dict)
     repeated: int = 0
-    """Rows that were the same message again."""
+    """The number of rows that exactly duplicate an earlier row."""
 
 
 def minor(text: str) -> int:
-    """'12.34' → 1234, without a float. Two decimals, no sign."""
+    """Convert an unsigned amount with two decimals to minor units ('12.34' → 1234), without using
+    floats.
+    """
     whole, point, cents = text.partition(".")
     if not (whole.isdecimal() and point and len(cents) == 2 and cents.isdecimal()):
-        raise ValueError(f"not an amount with two decimals: {text!r}")
+        raise ValueError(f"amount must have exactly two decimals: {text!r}")
     return int(whole) * 100 + int(cents)
 
 
@@ -62,8 +65,10 @@ def read(path: Path) -> Iterator[Row]:
 
 
 def add_up(rows: Iterable[Row], cap_minor: int, rolling_minor: int) -> Books:
-    """Play the rows one by one with the rules of the demo's network: at most `cap_minor` a payment, at most
-    `rolling_minor` a day from one account in one asset, no balance below zero, no id twice.
+    """Apply the rows in order under the rules of the demo network, and return the totals.
+
+    A payment is at most `cap_minor`, and an account sends at most `rolling_minor` per day and
+    asset. Balances cannot be negative, and a payer cannot reuse an idempotency key.
     """
     books = Books()
     first: dict[tuple[str, str], tuple[str, ...]] = {}

@@ -1,4 +1,4 @@
-"""Somebody with a browser, signed in at the books: he reads pages and sends their forms."""
+"""A minimal browser that signs in to the books service, reads its pages and submits its forms."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from localnet.network import BOOKS, BUSY_S, LocalNetwork, trusting, wait_until
 
 
 class Browser:
-    """One session."""
+    """A signed-in browser session with the books service."""
 
     def __init__(self, network: LocalNetwork, principal: str) -> None:
         self._network = network
@@ -23,9 +23,9 @@ class Browser:
         self.send("/sign-in", "/sign-in", token=self._token)
 
     def wait_for_books(self) -> None:
-        """Return once the books have every block that a member has now."""
+        """Wait until the books service has indexed every block that any validator currently has."""
         height = max(each["height"] for each in self._network.statuses())
-        late = f"the books have not come to block {height}"
+        late = f"the books service did not reach block {height}"
         wait_until(lambda: self.document("/v1/status")["height"] >= height, late, BUSY_S)
 
     def page(self, path: str) -> str:
@@ -35,13 +35,13 @@ class Browser:
         return page
 
     def send(self, path: str, action: str, **fields: str) -> None:
-        """Send a form of the page at `path`."""
+        """Submit a form on the page at `path`."""
         mark = re.findall(r'name="mark" value="([^"]+)"', self.page(path))
         form = urllib.parse.urlencode(fields | {"mark": mark[0] if mark else ""})
         self._open(self._url + action, form.encode()).close()
 
     def document(self, path: str) -> dict[str, Any]:
-        """Return what the interface for programs answers."""
+        """Fetch `path` from the JSON API and return the parsed response."""
         headers = {"Authorization": f"Bearer {self._token}"}
         with self._open(urllib.request.Request(self._url + path, headers=headers)) as answer:  # noqa: S310  # our own books
             found: dict[str, Any] = json.load(answer)
@@ -49,6 +49,6 @@ class Browser:
 
 
 def texts(html: str, tag: str) -> list[str]:
-    """Return what stands in each element of this name, as a person reads it."""
+    """Return the visible text of every `tag` element in `html`."""
     found = re.findall(rf"<{tag}\b[^>]*>(.*?)</{tag}>", html, re.DOTALL)
     return [" ".join(unescape(re.sub(r"<[^>]+>", " ", each)).split()) for each in found]

@@ -1,6 +1,10 @@
-"""Reads the shared cache past the books: what Redis itself holds, opened with the books' key.
+"""Reads balances directly from Redis, bypassing the books service, and decrypts them with that
+service's key.
 
-held = balances_in(redis_address(config.cache, folder), seal_of(config.tls_key.read_bytes(), genesis))
+Example:
+    held = balances_in(
+        redis_address(config.cache, folder), seal_of(config.tls_key.read_bytes(), genesis)
+    )
 """
 
 import msgspec
@@ -11,14 +15,14 @@ from tallystick.node.books.caching.sealing import PREFIX, Seal
 from tallystick.node.books.views import Balance
 
 ANSWER_S = 30.0
-"""Unlike the books, this reader cannot do without Redis."""
+"""Redis timeout. It is generous because, unlike the books service, this reader has no fallback."""
 
 Held = dict[bytes, tuple[int, tuple[Balance, ...]]]
-"""Account → the height of its newest balances, and these."""
+"""Maps each account to its latest cached balances, as (height, balances)."""
 
 
 def balances_in(address: RedisAddress, seal: Seal) -> Held:
-    """Return the balances in a Redis that this seal opens."""
+    """Return the balances cached in Redis that `seal` can decrypt."""
     found: Held = {}
     with address.client(ANSWER_S, ANSWER_S) as redis:
         for name in redis.scan_iter(match=PREFIX + b"*", count=1_000):
@@ -27,7 +31,7 @@ def balances_in(address: RedisAddress, seal: Seal) -> Held:
             try:
                 kept = BALANCES.decode(opened or b"")
             except msgspec.MsgspecError:
-                continue  # a page, or a period's totals
+                continue  # not a balance: a page or the totals of a period
             if kept.until is None and kept.height >= found.get(kept.account, (0, ()))[0]:
                 found[kept.account] = kept.height, kept.sums
     return found

@@ -1,8 +1,12 @@
-"""Writes `day.csv`: one day of payments among the accounts of four banks. Same seed, same bytes.
+"""Generates `day.csv`, one day of payments between the customers of four banks. The same seed
+always produces the same file.
 
-Decided here: a day whose balances do not depend on the order in which a network settles it. Whatever is refused is refused
-in every order, or is one of several equal payments from one account to one other: which of them fails then moves no money.
-Not here: how a line becomes a transaction (`demos/teller.py`), what the day should end in (`demos/books.py`).
+The final balances do not depend on the order in which the network settles the payments. A rejected
+payment is either rejected in every order, or is one of several identical payments between the same
+two accounts, so it does not matter which of them fails.
+
+`demos/teller.py` turns the rows into transactions, and `demos/books.py` computes the expected
+result.
 """
 
 import argparse
@@ -20,9 +24,11 @@ CENTRAL_BANK = "central-bank"
 COLUMNS = ("time", "id", "payer", "receiver", "asset", "amount", "remark")
 
 CAP_MINOR = 1_000_000_00
-"""What one payment may carry (rule R01 of the demo's genesis), in minor units."""
+"""The maximum amount of one payment (rule R01 in the demo's genesis document), in minor units."""
 ROLLING_MINOR = 5_000_000_00
-"""What one account may send in 24 hours (rule R04 of the demo's genesis), in minor units of one asset."""
+"""The maximum that one account may send per asset in 24 hours (rule R04 in the demo's genesis
+document), in minor units.
+"""
 
 ORDINARY = 5_200
 REMARKS = (
@@ -55,7 +61,7 @@ def accounts() -> list[str]:
 
 
 def ordinary(dice: random.Random, names: list[str]) -> Iterator[Line]:
-    """Payments between any two accounts, small ones many, large ones few."""
+    """Yield payments between random accounts: many small ones and a few large ones."""
     for _ in range(ORDINARY):
         payer, receiver = dice.sample(names, 2)
         amount_minor = int(min(dice.lognormvariate(9.5, 1.4), 2_500_000)) + 100
@@ -63,7 +69,9 @@ def ordinary(dice: random.Random, names: list[str]) -> Iterator[Line]:
 
 
 def over_cap(dice: random.Random, names: list[str]) -> Iterator[Line]:
-    """Funded accounts try to send more than one payment may carry: refused in every order."""
+    """Yield payments from funded accounts that exceed the per-payment limit, and so are always
+    rejected.
+    """
     for number in range(40):
         payer, receiver = dice.sample(names, 2)
         amount_minor = CAP_MINOR + 1 + 7_919 * number
@@ -71,7 +79,9 @@ def over_cap(dice: random.Random, names: list[str]) -> Iterator[Line]:
 
 
 def over_rolling_limit(names: list[str]) -> Iterator[Line]:
-    """Four accounts send equal payments to one receiver until the day's limit is spent: two of each seven fail."""
+    """Yield seven equal payments from each of four accounts, of which two exceed the 24-hour
+    limit.
+    """
     share_minor = ROLLING_MINOR // 5
     for number in range(4):
         for _ in range(7):
@@ -85,7 +95,7 @@ def over_rolling_limit(names: list[str]) -> Iterator[Line]:
 
 
 def unfunded(dice: random.Random, poor: list[str], names: list[str]) -> Iterator[Line]:
-    """Accounts that never receive anything try to pay."""
+    """Yield payments from accounts that never receive any funds."""
     for number in range(120):
         amount_minor = dice.randrange(10_00, 900_00)
         yield Line(
@@ -98,14 +108,14 @@ def unfunded(dice: random.Random, poor: list[str], names: list[str]) -> Iterator
 
 
 def half_funded(thin: list[str], names: list[str]) -> Iterator[Line]:
-    """Accounts with money for three of five equal payments to one receiver."""
+    """Yield five equal payments from each account in `thin`, which has funds for only three."""
     for number, payer in enumerate(thin):
         for _ in range(5):
             yield Line(payer, names[number], "EUR", 250_00, "funded for three of five")
 
 
 def issues(lines: list[Line], thin: list[str]) -> Iterator[Line]:
-    """What the central bank issues in the morning: to each payer all that its ordinary day may need."""
+    """Yield the central bank's opening issuances, which fund each payer's ordinary payments."""
     need: dict[tuple[str, str], int] = {}
     for line in lines:
         if line.remark == "not funded" or line.payer in thin:
@@ -134,8 +144,9 @@ def day(seed: int) -> list[Line]:
     dice.shuffle(lines)
     lines = stamped(lines)
     twice = dice.sample([line for line in lines if line.payer in set(names)], 90)
-    # The first 60 come again as they are: one receipt. The last 30 come under the same id with another remark: a second
-    # message, of which only one may settle. Payer, receiver and amount are equal, so it does not matter which.
+    # The first 60 are exact duplicates and share one receipt with the original. The last 30 reuse
+    # the id with a different remark, so only one of the pair may settle. Payer, payee and amount
+    # are equal, so it does not matter which.
     twice = twice[:60] + [
         replace(line, remark=line.remark + " (sent again)") for line in twice[60:]
     ]
@@ -146,7 +157,7 @@ def day(seed: int) -> list[Line]:
 
 
 def stamped(lines: list[Line]) -> list[Line]:
-    """Ids in the order of the day, times from 08:00:00 to 18:00:00."""
+    """Assign sequential ids and times from 08:00:00 to 18:00:00 to the payments."""
     step = 36_000 / len(lines)
     return [
         replace(line, id=f"P{at:04}", time=clock(28_800 + int(step * (at - 1))))
@@ -170,7 +181,7 @@ def write(path: Path, lines: list[Line]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Write the demo's day of payments.")
+    parser = argparse.ArgumentParser(description="Generate the CSV file of payments for the demo.")
     parser.add_argument("--seed", type=int, default=1826)
     parser.add_argument("--out", type=Path, default=Path(__file__).with_name("day.csv"))
     options = parser.parse_args()

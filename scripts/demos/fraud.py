@@ -1,7 +1,10 @@
-"""The demo of fraud scores: a model is trained and approved, notices a ring of mules and says why; payments drift, and it is taken back.
+"""The `fraud` demo: a model is trained and approved, detects a money mule ring, explains its
+scores, and is rolled back when the payments drift.
 
-The ledger begins with four weeks of a practice town's ordinary life (`localnet.past`). The ring follows a pattern that no training shows, written by somebody who has not seen
-the features; here it takes seconds and not a day. How often such rings are noticed stands in docs/fraud-figures.md.
+The ledger starts with four weeks of ordinary payments from a simulated town (`localnet.past`). The
+ring follows a pattern that is not in the training data and was written without knowledge of the
+model's features. In the demo it runs in seconds instead of a day. docs/fraud-figures.md reports how
+often such rings are detected.
 """
 
 import argparse
@@ -28,10 +31,10 @@ from tallystick.node.fraud.practice.town import DAY_MS, MINUTE_MS, Move, built
 from tallystick.node.fraud.practice.unseen import UNSEEN
 
 SEED = 2_000_000
-"""Neither training nor judging takes it."""
+"""A seed that is used neither for training nor for evaluation."""
 DAYS, PEOPLE = 28, 300
 SALE = 1_200
-"""Payments of the day on which everybody lives otherwise."""
+"""The number of unusual payments that are sent to cause drift."""
 SECONDS_MAX = 120.0
 
 RULE = f"""\
@@ -48,16 +51,23 @@ role = "score"
 holder = "{{account}}"
 """
 
+LABELS = {
+    "payments of the ring": "payments in the ring",
+    "of them, waiting": "held for review",
+    "reasons on the page": "reasons shown to the officer",
+}
+"""Labels for the printed summary, where they differ from the keys of the `--json` output."""
+
 Facts = dict[str, Any]
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
+    """Run the fraud demo. Return 0 if all checks passed."""
     if options.engine != "pbft":
-        raise Trouble("this demo's past is made for pbft")
+        raise Trouble("the fraud demo requires --engine pbft")
     story = Story(stage, options.keep)
     setting = Setting(
-        "a model notices what no rule names, and people decide",
+        "detecting fraud that fixed rules miss",
         books=True,
         ready_s=SECONDS_MAX,
         found=story.found,
@@ -67,7 +77,7 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
 @dataclass
 class Story:
-    """What happens in the town."""
+    """The steps of the fraud demo and the state that they share."""
 
     stage: Stage
     keep: bool
@@ -75,7 +85,7 @@ class Story:
     customers: dict[bytes, Customer] = field(default_factory=dict)
 
     def found(self, folder: Path) -> LocalNetwork:
-        """Make the network with its past."""
+        """Create the network and fill its ledger with four weeks of payments."""
         dice, begin_ms = Random(SEED), time.time_ns() // 1_000_000 - DAYS * DAY_MS - MINUTE_MS
         self.town = built(dice, "demo", PEOPLE, DAYS)
         days = (ordinary(dice, self.town, day, begin_ms + day * DAY_MS) for day in range(DAYS))
@@ -87,38 +97,44 @@ class Story:
         found_days_ago(folder, DAYS + 1)
         self.network = ScoredNetwork(folder, self.keep)
         self.network.ask_for_scores()
-        self.stage.tell(f"{len(names):,} customers have paid {len(moves):,} times in the last {DAYS} days")  # fmt: skip
+        self.stage.tell(f"history: {len(moves):,} payments by {len(names):,} customers in the last {DAYS} days")  # fmt: skip
         self.customers = live_through(self.network, self.town, names, moves)
         self.terminal, self.press = Terminal(self.stage, folder), Press.of(self.network)
         return self.network
 
     def tell(self, stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
-        """Chapters 2 to 7; whether all held, and the closing table."""
+        """Run chapters 2 to 7. Return whether all checks passed, and the summary."""
         network.raise_level()
         chapters = self.approve, self.start, self.mules, self.officer, self.drift, self.replay
         held = all(chapter() for chapter in chapters)
-        stage.table("In short", [(name, str(value)) for name, value in self.facts.items()])
+        stage.table(
+            "Summary", [(LABELS.get(name, name), str(value)) for name, value in self.facts.items()]
+        )
         nodes = [*network.members, OBSERVER]
         return held, self.facts | {"state_roots": network.wait_same_state(nodes)}
 
     def approve(self) -> bool:
         self.stage.chapter(
-            "Anna trains a model, and Ben approves it",
-            "It learns from a generated month in other towns. Until somebody else has read its card, it counts for nothing.",
+            "Train and approve a model",
+            "Anna trains a model on a month of simulated payments from other towns. It is not "
+            "used until a second person has reviewed its model card and approved it.",
         )
         (self.network.folder / "scores.toml").write_text(RULE.format(account=self.network.set_up_service()))  # fmt: skip
         code, said = self.terminal.run("fraud", "train", *by("anna"))
         if code != 0:
-            return self.stage.check(False, "a model is trained")
+            return self.stage.check(False, "the model could not be trained")
         self.facts["model"] = model = said.split(":")[0][:12]
         own, _ = self.terminal.run("fraud", "approve", model, *by("anna"))
         other, _ = self.terminal.run("fraud", "approve", model, *by("ben"))
-        return self.stage.check((own, other) == (1, 0), "its author cannot approve it, and Ben has")
+        return self.stage.check(
+            (own, other) == (1, 0), "Anna cannot approve her own model; Ben approved it"
+        )
 
     def start(self) -> bool:
         self.stage.chapter(
-            "The service starts, and the central bank says what a score may do",
-            "From 75 % on a payment waits for a person: one honest payment in a thousand looks as odd. Without a score it passes.",
+            "Start the fraud service and set a threshold",
+            "Payments that score 75 % or more are held for review, which affects one "
+            "legitimate payment in a thousand. Payments without a score are allowed.",
         )
         self.stage.command("tallystick fraud run")
         self.network.start(FRAUD)
@@ -128,30 +144,34 @@ class Story:
         ended = [self.pay(each).status for each in self.usual]
         self.terminal.run("fraud", "status")
         settled = code == 0 and set(ended) == {Status.SETTLED}
-        return self.stage.check(settled, f"{len(ended)} everyday payments settle at once")
+        return self.stage.check(settled, f"{len(ended)} ordinary payments settled immediately")
 
     def mules(self) -> bool:
         self.stage.chapter(
-            "A ring of mules that the model has never seen",
-            "Victims pay mules, who keep a fee and pass the rest on. Every payment is within every limit, and is sent whatever became of the one before.",
+            "Detect a money mule ring",
+            "Victims pay mules, who keep a fee and forward the rest. The model was not "
+            "trained on this pattern. Every payment is within the AML limits, and is sent "
+            "even if the previous one was held.",
         )
         self.waits: list[tuple[Customer, Outcome]] = []
         for move in self.ring:
             outcome, payer = self.pay(move), self.customers[move.payer]
-            said = "[yellow]waits for a person[/]" if outcome.status == Status.HELD else "settled"
+            said = "[yellow]held for review[/]" if outcome.status == Status.HELD else "settled"
             payee = self.customers[move.payee].account
             self.stage.tell(f"{payer.account.hex()[:6]} → {payee.hex()[:6]} {money(move.amount_minor):>10} {ASSET}  {said}")  # fmt: skip
             self.waits += [(payer, outcome)] * (outcome.status == Status.HELD)
         self.network.wait_scored()
         self.facts["payments of the ring"] = len(self.ring)
         self.facts["of them, waiting"] = len(self.waits)
-        return self.stage.check(bool(self.waits), f"{len(self.waits)} of its {len(self.ring)} payments wait")  # fmt: skip
+        return self.stage.check(bool(self.waits), f"{len(self.waits)} of the ring's {len(self.ring)} payments were held for review")  # fmt: skip
 
     def officer(self) -> bool:
         payer, outcome = self.waits[0]
         self.stage.chapter(
-            f"The compliance officer of {payer.bank} sees why",
-            f"{self.network.endpoint(BOOKS)[0]}/compliance. The customer learns only that his payment waits.",
+            f"Review a held payment at {payer.bank}",
+            "The compliance officer sees the reasons at "
+            f"{self.network.endpoint(BOOKS)[0]}/compliance. The customer sees only that the "
+            "payment is held.",
         )
         browser, link = Browser(self.network, payer.bank), f"/waiting/{outcome.digest.hex()}"
 
@@ -164,12 +184,13 @@ class Story:
             self.stage.tell(f"• {reason}")
         self.facts["reasons on the page"] = len(found)
         code, _ = self.terminal.run("waiting", "deny", outcome.digest.hex(), "--as", payer.bank, last=1)  # fmt: skip
-        return self.stage.check(bool(found) and code == 0, "the officer refuses it, and the next training learns from that")  # fmt: skip
+        return self.stage.check(bool(found) and code == 0, "the officer denied the payment; the next training run will use this decision")  # fmt: skip
 
     def drift(self) -> bool:
         self.stage.chapter(
-            "Customers begin to live otherwise",
-            f"A new kind of saving sends {SALE:,} large transfers between strangers. No model learns that by itself: it says that it no longer fits.",
+            "Detect drift and roll back the model",
+            f"A new savings scheme causes {SALE:,} large transfers between strangers. The "
+            "model does not adapt automatically; it reports that the payments have drifted.",
         )
         dice, people = Random(SEED), [each.account for each in self.town.people if each.account in self.customers]  # fmt: skip
         moves = [replace(self.usual[0], payer=payer, payee=payee, amount_minor=dice.randint(1_000_00, 4_000_00)) for payer, payee in (dice.sample(people, 2) for _ in range(SALE))]  # fmt: skip
@@ -179,14 +200,16 @@ class Story:
         self.network.wait_scored()
         drifts = self.soon(lambda: self.network.metrics(FRAUD)["tallystick_fraud_feature_drift"])
         code, _ = self.terminal.run("fraud", "status")
-        held = self.stage.check(bool(drifts) and code == 1, "drift is shown, and its alarm's metric is up")  # fmt: skip
+        held = self.stage.check(bool(drifts) and code == 1, "drift was detected, and the metric for the drift alert is raised")  # fmt: skip
         self.terminal.run("fraud", "back", *by("ben"))
         is_back = self.soon(lambda: not self.network.said("fraud", "status")["is_approved"])
         self.facts["features that drifted"] = int(drifts or 0)
-        return self.stage.check(bool(is_back), "one command has taken the model back") and held
+        return (
+            self.stage.check(bool(is_back), "the model was rolled back with one command") and held
+        )
 
     def replay(self) -> bool:
-        self.stage.chapter("A replay gives the same scores", "Each payment of the ledger again, with the model that counted then.")  # fmt: skip
+        self.stage.chapter("Reproduce the scores", "Every payment in the ledger is scored again with the model that was active at the " "time.")  # fmt: skip
         for each in self.usual:
             self.pay(each)
         self.network.wait_scored()
@@ -194,12 +217,14 @@ class Story:
         self.soon(lambda: self.network.said("fraud", "status")["height"] >= height)
         code, said = self.terminal.run("fraud", "replay")
         self.facts["scores replayed"] = said.split()[0]
-        return self.stage.check(code == 0, "replayed is streamed")
+        return self.stage.check(code == 0, "the replayed scores match the live scores")
 
-    # -- how it is done ------------------------------------------------------------------------------------------------
+    # -- helpers --
 
     def pay(self, move: Move) -> Outcome:
-        """Send a payment that may wait to its payer's bank, whose node asks for the score."""
+        """Submit a payment that may be held to the payer's bank, whose node requests the fraud
+        score.
+        """
         payer, payee = self.customers[move.payer], self.customers[move.payee].account
         raw = self.press.payment(payer.signer, payer.account, payee, ASSET, move.amount_minor, token_bytes(32))  # fmt: skip
         return self.send(payer.bank, [raw])[0]
@@ -213,7 +238,9 @@ class Story:
 
     @staticmethod
     def soon(look: Callable[[], Any]) -> Any:
-        """Return what `look` finds as soon as it finds something, or nothing after `SECONDS_MAX`."""
+        """Poll `look` until it returns a true value or `SECONDS_MAX` passes, and return its last
+        result.
+        """
         ends_s = time.monotonic() + SECONDS_MAX
         while not (found := look()) and time.monotonic() < ends_s:
             time.sleep(0.2)

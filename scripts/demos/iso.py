@@ -1,7 +1,9 @@
-"""The demo of a bank's payment system: a day of ISO 20022 messages between four banks, each with its own books and hub.
+"""The `iso` demo: a day of ISO 20022 messages between four banks, each with a books service and a
+gateway.
 
-One hub is killed in the middle. Afterwards every payment has happened once and has one final answer, libraries of others read all answers back, the
-sums agree with the ledger, and one customer is erased.
+One gateway is killed partway through. The demo then checks that every payment settled exactly once
+and has one final status, that third-party libraries can parse every response, and that the totals
+match the ledger. Finally, it erases one customer's personal data.
 """
 
 import argparse
@@ -34,23 +36,26 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.signers import LocalSigner
 
 PAYMENTS: Final = 40
-"""Of each bank, in two files."""
+"""Payments per bank, submitted in two files."""
 LIQUIDITY: Final = "500000.00"
 SECONDS_MAX: Final = 180.0
 QUOTE_WIDTH: Final = 76
 FINAL: Final = ("ACSC", "RJCT")
 
+LABELS = {"open at the kill": "pending at the crash", "messages read back": "messages validated"}
+"""Labels for the printed summary, where they differ from the keys of the `--json` output."""
+
 Facts = dict[str, Any]
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
+    """Run the ISO 20022 demo. Return 0 if all checks passed."""
     setting = Setting("a day of ISO 20022 messages between four banks", ready_s=150)
     return perform(stage, options, setting, tell)
 
 
 def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
-    """Chapters 2 to 6; whether all held, and the closing table."""
+    """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
     story = Story(stage, network)
     held = (
         story.open_offices()
@@ -61,13 +66,15 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
     )
     nodes = [name for name in network.running if "'s " not in name]
     facts = story.facts | {"state_roots": network.wait_same_state(nodes)}
-    stage.table("The day in numbers", [(name, str(value)) for name, value in story.facts.items()])
+    stage.table(
+        "Summary", [(LABELS.get(name, name), str(value)) for name, value in story.facts.items()]
+    )
     return held, facts
 
 
 @dataclass
 class Story:
-    """What the four banks do."""
+    """The steps of the ISO 20022 demo and the state that they share."""
 
     stage: Stage
     network: LocalNetwork
@@ -75,25 +82,28 @@ class Story:
     day: Day = field(default_factory=Day)
     offices: list[Office] = field(default_factory=list)
     orders: dict[str, list[Ordered]] = field(default_factory=lambda: defaultdict(list))
-    """By the payer's bank."""
+    """The payment orders, by the payer's bank."""
     answers: dict[str, dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
-    """What each bank's payment system has taken from its folder `out`, by file name."""
+    """The files that each bank's payment hub has collected from its `out` directory, by file
+    name.
+    """
     received: dict[str, dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
     booked: dict[str, dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
     ended: dict[str, dict[str, str]] = field(default_factory=lambda: defaultdict(dict))
-    """The final answers that each bank has: UETR → status."""
+    """Each bank's final statuses, by UETR."""
 
-    # -- the story -----------------------------------------------------------------------------------------------------
+    # -- chapters --
 
     def open_offices(self) -> bool:
         self.stage.chapter(
-            "Each bank gets books and a hub",
-            "Its payment system puts files into one folder, and finds the answers in another.",
+            "Start each bank's books service and gateway",
+            "A bank's payment hub writes ISO 20022 files to one directory and reads the "
+            "responses from another.",
         )
         self.offices = found_offices(self.network, BICS)
         for office in self.offices:
             office.start(BOOKS)
-        with self.stage.progress("the books read the ledger, and the banks get money", 2) as bar:
+        with self.stage.progress("indexing the ledger and funding the banks", 2) as bar:
             self.each(lambda office: office.wait_for(BOOKS))
             bar.advance()
             asyncio.run(self.introduce())
@@ -103,11 +113,13 @@ class Story:
         self.each(lambda office: office.wait_for(HUB))
         for office in self.offices:
             self.stage.tell(f"{office.bank:8} {office.bic}   [dim]{office.messages}[/]")
-        self.stage.tell("The four hubs run, and have each other's cards.")
+        self.stage.tell("The four gateways are running and have exchanged their descriptors.")
         return True
 
     async def introduce(self) -> None:
-        """Each bank has money, its directory leads from a BIC to a bank's account, and its hub has the others' cards."""
+        """Fund each bank, add the other banks' BICs to its payee directory, and exchange the
+        gateway descriptors.
+        """
         folder = self.network.folder
         mint = LocalSigner.from_keystore(
             folder / "wallets" / "central-bank.keystore.json",
@@ -128,8 +140,9 @@ class Story:
 
     def pay(self) -> bool:
         self.stage.chapter(
-            "A day of payments, and one hub dies",
-            f"Each bank hands in {PAYMENTS} payments of its customers, as pacs.008. One file is wrong in one place.",
+            "Send payments and crash a gateway",
+            f"Each bank submits {PAYMENTS} customer payments as pacs.008 messages. One extra "
+            "file contains an invalid IBAN.",
         )
         for office in self.offices:
             self.orders[office.bank] = self.day.payments(office.bic, PAYMENTS)
@@ -141,7 +154,7 @@ class Story:
             "wrong.xml",
             self.day.file(wrong).replace(iban, f"{iban[:-1]}{9 - int(iban[-1])}"),
         )
-        with self.stage.progress("answers come back", 4 * PAYMENTS) as bar:
+        with self.stage.progress("waiting for status reports", 4 * PAYMENTS) as bar:
             self.hand_in_half(1)
             taken = victim.messages / "in" / "customers-1.xml"
             seen = self.wait(lambda: not taken.exists(), bar.advance, 0)
@@ -155,7 +168,7 @@ class Story:
                 seen,
             )
         self.stage.tell(
-            f"{victim.bank}'s hub was killed with {left} of its payments open, and started again."
+            f"{victim.bank}'s gateway was killed with {left} payments pending, then restarted."
         )
         statuses = Counter(
             status for each in self.offices for status in self.ended[each.bank].values()
@@ -168,14 +181,14 @@ class Story:
         refusal = [each for each in self.answers[first.bank].values() if b"admi.002" in each]
         held = self.stage.check(
             statuses["ACSC"] == 4 * PAYMENTS,
-            f"all {4 * PAYMENTS} payments have settled, and have one final answer each",
+            f"all {4 * PAYMENTS} payments settled, each with one final status",
         )
         if refusal:
             self.stage.quote(fill(text_of(refusal[0], "RsnDesc"), QUOTE_WIDTH))
         return (
             self.stage.check(
                 len(refusal) == 1,
-                "the file with a wrong IBAN paid nothing, and is told where it is wrong",
+                "the invalid file paid nothing, and the response locates the error",
             )
             and held
         )
@@ -183,8 +196,9 @@ class Story:
     def read_back(self) -> bool:
         reader = Reader()
         self.stage.chapter(
-            "Others read the messages",
-            f"{reader.name}: every answer, every message that reached a payee's bank, and the notification of each entry.",
+            "Validate the messages with a third-party library",
+            "Every response, incoming payment and booking notification is checked with "
+            f"{reader.name}.",
         )
         self.wait(lambda: sum(map(len, self.received.values())) == 4 * PAYMENTS)
         entries = 4 * (2 * PAYMENTS)  # a debit and a credit for each payment
@@ -204,12 +218,13 @@ class Story:
         for fault in faults[:5]:
             self.stage.bad(fault)
         self.facts["messages read back"] = len(contents)
-        return self.stage.check(not faults, f"{len(contents)} messages are what their schemas say")
+        return self.stage.check(not faults, f"{len(contents)} messages conform to their schemas")
 
     def add_up(self) -> bool:
         self.stage.chapter(
-            "The sums agree",
-            "What was ordered, what nodes prove of each account, and each bank's report of the day (camt.052).",
+            "Reconcile the balances",
+            "Compare the payment orders, the balances proven by the nodes, and each bank's "
+            "intraday report (camt.052).",
         )
         proven = asyncio.run(self.proven())
         with ThreadPoolExecutor(len(self.offices)) as together:
@@ -221,15 +236,16 @@ class Story:
             came = sum(each.amount_minor for each in orders if each.payee.bic == office.bic)
             left = int(LIQUIDITY.replace(".", "")) + came - sent
             self.stage.tell(
-                f"{office.bank}   sent {money(sent):>10}   received {money(came):>10}   has {money(left):>11} EUR"
+                f"{office.bank}   sent {money(sent):>10}   received {money(came):>10}   "
+                f"balance {money(left):>11} EUR"
             )
             held &= [left] * 3 == [proven[office.bank], *reported]
         return self.stage.check(
-            held, "opening balance, entries and closing balance fit, and are what the ledger holds"
+            held, "opening balance plus entries equals closing balance, and matches the ledger"
         )
 
     async def proven(self) -> dict[str, int]:
-        """The banks' balances in cents, as nodes prove them."""
+        """Return each bank's balance in cents, verified against the nodes' proofs."""
         async with Wallet(self.network.folder, token=self.network.token(OBSERVER)) as wallet:
             return {
                 each.bank: (await wallet.balance(each.account)).minor["EUR"]
@@ -240,16 +256,18 @@ class Story:
         office = self.offices[0]
         gone = self.orders[office.bank][0].payer
         self.stage.chapter(
-            "One customer is forgotten",
-            f"{gone.name} has left {office.bank}, and asks what it still knows.",
+            "Erase a customer's personal data",
+            f"{gone.name} has left {office.bank} and requests erasure.",
         )
         about = (gone.iban, "--config", "books.toml")
         early = self.said(
             office, 1, "people", "erase", *about, "--certificate", "early.json", "--yes"
         )
-        held = self.stage.check(early != 0, "nothing is erased before the duty to keep has ended")
+        held = self.stage.check(
+            early != 0, "erasure is refused until the retention period has ended"
+        )
 
-        self.stage.tell("So that you need not wait for years, this bank's duty ends today.")
+        self.stage.tell("For the demo, the bank's retention period is now set to zero years.")
         config = office.folder / "books.toml"
         config.write_text(f"{config.read_text()}keep_years = 0\n")
         backup = office.folder.with_name("backup")
@@ -262,10 +280,10 @@ class Story:
         )
         held &= self.stage.check(
             done == 0 and self.facts["records erased"] > 0,
-            "the customer's key is destroyed, and a signed certificate says so",
+            "the customer's key was destroyed, and a signed certificate records the erasure",
         )
         after = self.said(office, 1, "people", "show", *about)
-        held &= self.stage.check(after != 0, "nobody is known by this IBAN any more")
+        held &= self.stage.check(after != 0, "a search for the IBAN finds no customer")
         places = [
             path.relative_to(self.network.folder)
             for folder in (office.folder, backup)
@@ -275,22 +293,25 @@ class Story:
         for path in places:
             self.stage.bad(str(path))
         held &= self.stage.check(
-            not places, "no file of the bank has the name or the IBAN, and neither has its backup"
+            not places, "neither the bank's files nor its backup contain the name or the IBAN"
         )
         return held & self.stage.check(
             opens_in(office.folder / "books.toml", backup, gone.name) == (True, False),
-            "with today's keys, the backup's messages open for others and not for this customer",
+            "the current keys decrypt other customers' messages in the backup, but not this "
+            "customer's",
         )
 
-    # -- how it is done ------------------------------------------------------------------------------------------------
+    # -- helpers --
 
     def each(self, work: Callable[[Office], object]) -> None:
-        """The same at all banks, side by side."""
+        """Run `work` for all banks in parallel."""
         with ThreadPoolExecutor(len(self.offices)) as together:
             list(together.map(work, self.offices))
 
     def said(self, office: Office, lines: int, *words: str) -> int:
-        """Run a command in a bank's office, and show its first lines. Its exit status."""
+        """Run a command in a bank's directory, print the first lines of its output, and return its
+        exit status.
+        """
         self.stage.command(f"tallystick {shlex.join(words)}")
         done = office.run(*words)
         for line in (done.stdout + done.stderr).strip().splitlines()[:lines]:
@@ -298,19 +319,21 @@ class Story:
         return done.returncode
 
     def hand_in(self, office: Office, name: str, text: str) -> None:
-        """As a payment system does: written under another name, then renamed."""
+        """Submit a file as a payment hub would: write it under a temporary name, then rename it."""
         folder = office.messages / "in"
         (folder / f".{name}").write_text(text, "utf-8")
         (folder / f".{name}").rename(folder / name)
 
     def hand_in_half(self, half: int) -> None:
-        """Each bank hands in the first or the second half of its payments."""
+        """Submit the first or second half of each bank's payments."""
         for office in self.offices:
             payments = self.orders[office.bank][half - 1 :: 2]
             self.hand_in(office, f"customers-{half}.xml", self.day.file(payments))
 
     def collect(self) -> None:
-        """Each bank's payment system takes what has appeared for it. `Trouble` if a payment has two final answers that differ."""
+        """Collect the new files from each bank's gateway. Raise `Trouble` if a payment has two
+        different final statuses.
+        """
         for office in self.offices:
             ended = self.ended[office.bank]
             folders = {"out": self.answers, "received": self.received, "booked": self.booked}
@@ -320,7 +343,7 @@ class Story:
                     path.unlink()
                     for uetr, status in final_in(content):
                         if ended.setdefault(uetr, status) != status:
-                            raise Trouble(f"{uetr} has two final answers")
+                            raise Trouble(f"payment {uetr} has two different final statuses")
 
     def wait(
         self,
@@ -328,12 +351,15 @@ class Story:
         advance: Callable[[int], None] = lambda _: None,
         seen: int = 0,
     ) -> int:
-        """Until something holds; `Trouble` after a while. Tells `advance` of new final answers."""
+        """Collect files until `holds` returns true, reporting new final statuses to `advance`.
+        Raise `Trouble` on timeout.
+        """
         until = time.monotonic() + SECONDS_MAX
         while not holds():
             if time.monotonic() > until:
                 raise Trouble(
-                    f"after {SECONDS_MAX:.0f} s not all messages have come: see {self.network.folder}/offices/*/hub.log"
+                    f"messages are still missing after {SECONDS_MAX:.0f} s; see "
+                    f"{self.network.folder}/offices/*/hub.log"
                 )
             time.sleep(0.1)
             self.collect()
@@ -343,8 +369,10 @@ class Story:
         return seen
 
     def report(self, office: Office) -> list[int]:
-        """The day's closing balance by a bank's report, once as it stands there, once by adding its entries to its opening balance."""
-        # The day of its last entry, since midnight may have passed while the demo played.
+        """Return the closing balance of a bank's report in two ways: as stated, and as the opening
+        balance plus the entries.
+        """
+        # Use the date of the last entry, because the demo may have run past midnight.
         entries_told = map(etree.fromstring, self.booked[office.bank].values())
         today = max(each.findtext(".//{*}ValDt/{*}Dt") for each in entries_told)
         words = (
@@ -367,7 +395,7 @@ class Story:
         entries = 0
         for name in files:
             content = (office.folder / name).read_bytes()
-            (office.folder / name).unlink()  # the bank's accountants have it now
+            (office.folder / name).unlink()  # as if the bank's accounting system had collected it
             root = etree.fromstring(content)
             if root.find(".//{*}Acct/{*}Ccy").text != "EUR":
                 continue
@@ -384,7 +412,7 @@ class Story:
 
 
 def final_in(content: bytes) -> Iterator[tuple[str, str]]:
-    """(UETR, status) of each payment that a status report calls ended."""
+    """Yield (UETR, status) for each payment that has a final status in a status report."""
     for part in etree.fromstring(content).iter("{*}TxInfAndSts"):
         uetr, status = part.findtext("{*}OrgnlUETR"), part.findtext("{*}TxSts")
         if uetr and status in FINAL:
@@ -392,7 +420,7 @@ def final_in(content: bytes) -> Iterator[tuple[str, str]]:
 
 
 def signed(element: Any) -> int:
-    """A balance or an entry in cents."""
+    """Return the amount of a balance or entry in cents, negative for a debit."""
     minor = round(float(element.findtext("{*}Amt")) * 100)
     return minor if element.findtext("{*}CdtDbtInd") == "CRDT" else -minor
 
@@ -402,7 +430,9 @@ def text_of(content: bytes, tag: str) -> str:
 
 
 def opens_in(config: Path, backup: Path, name: str) -> tuple[bool, bool]:
-    """Return whether the keys of these books open any message in a copy of their store, and whether one with this name."""
+    """Try the current keys on a backup of the bank's store. Return whether they decrypt any
+    message, and whether a decrypted message contains `name`.
+    """
     vault = open_vault(load_config(config), config)
     with closing(vault), closing(sqlite3.connect(backup / "books.sqlite")) as store:
         rows = store.execute("SELECT people, sealed FROM iso_messages").fetchall()
@@ -415,6 +445,6 @@ def files_in(folder: Path) -> Iterator[Path]:
 
 
 def holds(path: Path, *texts: str) -> bool:
-    """Whether a file has one of these texts, as UTF-8."""
+    """Return whether a file contains any of `texts`, encoded as UTF-8."""
     content = path.read_bytes()
     return any(text.encode() in content for text in texts)

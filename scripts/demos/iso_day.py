@@ -1,6 +1,8 @@
-"""A day of ISO 20022 messages between four banks: the same people, invoices and amounts each time, with today's date.
+"""Generates a day of ISO 20022 messages between four banks. Customers, invoices and amounts are the
+same on every run; only the date changes.
 
-Names, towns and streets are made up, and every IBAN has right check digits. Not here: who takes the messages (`localnet.offices`).
+Names and addresses are fictitious, and every IBAN has valid check digits. The services that process
+the messages are in `localnet.offices`.
 """
 
 import random
@@ -13,19 +15,19 @@ from xml.sax.saxutils import escape
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 BICS: Final = ("ALDRDEFF", "BRCHFRPP", "CEDRATWW", "DOGWESMM")
-"""Of bank-a to bank-d."""
+"""The BICs of bank-a to bank-d."""
 UNKNOWN_BIC: Final = "NOWHITMM"
-"""A bank that is not on this network."""
+"""The BIC of a bank that is not on this network."""
 
 _PLACES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
-"""Country → a town, and the digits of an IBAN behind its check digits."""
+"""For each country, a town and the number of IBAN digits after the check digits."""
 _FIRST: Final = ("Anna", "Émile", "Jörg", "Lucía", "Marek", "Noor", "Pia", "Tomás")
 _LAST: Final = ("Ahlers", "Blanc", "Čapek", "Duarte", "Ehrlich", "Fontaine", "Götz", "Herrera")
 
 
 @dataclass(frozen=True, slots=True)
 class Customer:
-    """Somebody who pays or is paid."""
+    """A bank customer who sends or receives payments."""
 
     name: str
     town: str
@@ -36,7 +38,7 @@ class Customer:
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """One payment of the day."""
+    """A customer's payment order."""
 
     uetr: str
     payer: Customer
@@ -46,7 +48,9 @@ class Ordered:
 
 
 class Day:
-    """What happens. Two days of one seed are the same but for their date."""
+    """Generator of customers and payments. The same seed gives the same data, apart from the
+    date.
+    """
 
     def __init__(self, seed: int = 20022) -> None:
         self._random = random.Random(seed)
@@ -61,7 +65,7 @@ class Day:
         return Customer(name, town, country, iban(country, number), bic)
 
     def payments(self, bic: str, count: int) -> list[Ordered]:
-        """So many payments of one bank's customers to those of the others."""
+        """Return `count` payments from one bank's customers to customers of the other banks."""
         others = [each for other in BICS if other != bic for each in self.customers[other]]
         return [
             Ordered(
@@ -75,7 +79,7 @@ class Day:
         ]
 
     def file(self, payments: Sequence[Ordered]) -> str:
-        """A file of pacs.008 messages, one for each payment, in one envelope."""
+        """Return an XML file with one pacs.008 message per payment, in a single envelope."""
         return f'<?xml version="1.0" encoding="UTF-8"?>\n<Messages>\n{"".join(self._transfers(payments))}</Messages>\n'
 
     def _transfers(self, payments: Sequence[Ordered]) -> Iterator[str]:
@@ -93,7 +97,7 @@ class Day:
 
 
 def iban(country: str, number: str) -> str:
-    """With its check digits (ISO 7064 MOD 97-10)."""
+    """Return the IBAN for an account number, with its check digits (ISO 7064 MOD 97-10)."""
     digits = "".join(str(int(each, 36)) for each in f"{number}{country}00")
     return f"{country}{98 - int(digits) % 97:02}{number}"
 

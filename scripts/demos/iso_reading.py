@@ -1,7 +1,9 @@
-"""Reads ISO 20022 messages with the libraries of others, so that a bug of ours is not checked by itself.
+"""Validates ISO 20022 messages with third-party libraries, so that Tallystick's output is not
+checked by its own parser.
 
-Where published schemas are at hand, lxml judges by them. Elsewhere xsdata reads a message into the classes that pyiso20022 has made from these schemas,
-and stops at whatever they do not have.
+If the published schemas are available, lxml validates against them. Otherwise xsdata parses each
+message into the classes that pyiso20022 generated from those schemas, and fails on any unknown
+element.
 """
 
 import re
@@ -17,12 +19,12 @@ from xsdata.formats.dataclass.parsers.config import ParserConfig
 PUBLISHED: Final = (
     Path(__file__).resolve().parents[2].parent / "shared" / "vectors" / "iso20022" / "xsd"
 )
-"""Beside this checkout, where somebody has put them."""
+"""The optional directory of published schemas, next to this checkout."""
 _NAMESPACE: Final = re.compile(r"urn:iso:std:iso:20022:tech:xsd:(\w+\.\d{3}\.\d{3}\.\d{2})")
 
 
 class Reader:
-    """Judges messages."""
+    """Validates ISO 20022 messages with lxml or xsdata."""
 
     def __init__(self, schemas: Path = PUBLISHED) -> None:
         self._schemas = schemas if schemas.is_dir() else None
@@ -34,23 +36,27 @@ class Reader:
     @property
     def name(self) -> str:
         return (
-            "lxml, by the published schemas" if self._schemas else "xsdata, by pyiso20022's classes"
+            "lxml and the published schemas"
+            if self._schemas
+            else "xsdata and the pyiso20022 classes"
         )
 
     def faults(self, content: bytes) -> list[str]:
-        """What is wrong with each document in a file; empty if nothing is."""
+        """Return the validation errors of the documents in a file, or an empty list if all are
+        valid.
+        """
         root = etree.fromstring(content)
         parts = [
             each for each in root.iter("{*}AppHdr", "{*}Document") if isinstance(each.tag, str)
         ]
         if not parts:
-            return ["there is no message"]
+            return ["the file contains no ISO 20022 message"]
         return [fault for each in parts if (fault := self._fault(each))]
 
     def _fault(self, part: "etree._Element") -> str:
         found = _NAMESPACE.match(part.tag[1:].partition("}")[0])
         if found is None:
-            return f"{part.tag} is of no ISO 20022 namespace"
+            return f"{part.tag} is not in an ISO 20022 namespace"
         message = found[1]
         if self._schemas is not None:
             schema = self._known.get(message)

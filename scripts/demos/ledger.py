@@ -1,8 +1,9 @@
-"""The second demo: the ledger as evidence. What a bank has in its hands when something went wrong.
+"""The `ledger` demo: what a bank can prove and recover after something goes wrong.
 
-The story: a payment is lost on its way, and proven never to settle; a regulator joins from a snapshot; a stolen disk says nothing;
-a flipped bit is named and mended; a backup proves its own root. Every step is a command that an operator has, and beside every
-check that must hold stands one that must fail.
+A payment is lost in transit and proven never to settle. A regulator joins from a snapshot. A stolen
+disk reveals nothing. A flipped bit is located and repaired. A backup is verified against its state
+root. Every step uses a command that is available to operators, and every check that must pass is
+paired with one that must fail.
 """
 
 import argparse
@@ -30,25 +31,25 @@ from tallystick.network.wire.transactions.codec import decode
 
 PAYMENTS = 1_000
 WINDOW_S = 5
-"""Windows of deadlines; a real network's are a minute wide."""
+"""The length of an expiry window. A production network uses one minute."""
 KNOWN = 100
-"""Payments that the thief knows, and looks for."""
+"""The number of payments that the thief knows and searches for."""
 BACKED_UP, DAMAGED = "bank-a", "bank-c"
 KEY = "keys/storage.key"
 
 Facts = dict[str, Any]
-"""The closing table for machines."""
+"""The summary that `--json` writes."""
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
-    headline = "a ledger as evidence, when things go wrong"
+    """Run the ledger demo. Return 0 if all checks passed."""
+    headline = "proof and recovery when things go wrong"
     setting = Setting(headline, observer=False, window_s=WINDOW_S)
     return perform(stage, options, setting, tell)
 
 
 def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
-    """Chapters 2 to 8; whether all held, and the closing table."""
+    """Run chapters 2 to 8. Return whether all checks passed, and the summary."""
     terminal, facts = Terminal(stage, network.folder), Facts()
     lost = lose_a_payment(terminal, network)
     day = asyncio.run(settle_a_morning(stage, network))
@@ -58,15 +59,18 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
     held &= flip_and_mend(terminal, network, facts)
     held &= restore_the_backup(terminal, network, facts)
     facts["state_roots"] = network.wait_same_state(network.running)
-    stage.table("What can be proven", closing_rows(facts))
+    stage.table("Summary", closing_rows(facts))
     return held, facts
 
 
 def lose_a_payment(terminal: Terminal, network: LocalNetwork) -> list[str]:
-    """Account, id and digest of a payment that no node has seen, as its app was told them."""
+    """Send a payment that never reaches a node. Return its account, id and digest as the CLI
+    reports them.
+    """
     terminal.stage.chapter(
-        "A payment is lost",
-        "An app's line dies while it speaks. Was the payment taken? The app cannot know, and must not pay again.",
+        "Lose a payment in transit",
+        "An app's connection fails during a request. The app cannot tell whether the payment "
+        "was received, so it must not pay again yet.",
     )
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
     with dying_line(network, network.folder / "dying-line.json"):
@@ -75,7 +79,7 @@ def lose_a_payment(terminal: Terminal, network: LocalNetwork) -> list[str]:
             *("--network", "dying-line.json", "--keep", "signed.txt"),
             *("--valid-for", str(WINDOW_S), "--timeout", "1"),
         )
-    terminal.stage.check(code == 3, f"its outcome is not known (exit {code})")
+    terminal.stage.check(code == 3, f"the outcome is unknown (exit {code})")
     return re.findall(r"(?m)^ +(?:account|id|digest) +([0-9a-f]+)$", said)
 
 
@@ -85,46 +89,49 @@ async def settle_a_morning(stage: Stage, network: LocalNetwork) -> Day:
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK][:PAYMENTS]
     names = sorted({row.payer for row in payments} | {row.receiver for row in issues + payments})
     stage.chapter(
-        "Everybody else pays on",
-        f"{len(names)} customers' accounts, and the first {PAYMENTS:,} payments of {DAY.name}.",
+        "Settle other payments",
+        f"Open {len(names)} customer accounts and send the first {PAYMENTS:,} payments from "
+        f"{DAY.name}.",
     )
     async with Tellers(network) as tellers:
         steps = len(names) + len(issues) + len(payments)
-        with stage.progress("accounts, money, payments", steps) as bar:
+        with stage.progress("opening accounts and sending payments", steps) as bar:
             await tellers.open_accounts(names, bar.advance)
             await tellers.issue(issues, bar.advance)
             await tellers.play(payments, PAYMENTS_PER_S, bar.advance)
-    stage.good(f"{tellers.day.done:,} payments answered, each receipt verified")
+    stage.good(f"{tellers.day.done:,} payments are final, each with a verified receipt")
     return tellers.day
 
 
 def prove_the_loss(terminal: Terminal, lost: list[str], facts: Facts) -> bool:
     terminal.stage.chapter(
-        "The lost payment is proven never to settle",
-        "What was ordered stands in a tree by its deadline. Once that time is over, an empty place there stays empty.",
+        "Prove that the lost payment will never settle",
+        "Ordered transactions are recorded in a Merkle tree by deadline. Once the deadline "
+        "has passed, a missing payment can never be added.",
     )
     proof = terminal.folder / "absent.json"
     code, _ = terminal.run(
         *("receipt", "absent", *lost, "--transaction", "signed.txt"),
         *("--out", proof.name, "--as", "bank-a"),
     )
-    if not terminal.stage.check(code == 0, "now the app may pay again"):
+    if not terminal.stage.check(code == 0, "the app can now safely pay again"):
         return False
     facts["absent_at_height"] = absence_from_bytes(proof.read_bytes()).proof.block.header.height
-    return terminal.verify(proof, "the proof")
+    return terminal.verify(proof, "the non-inclusion proof")
 
 
 def join(stage: Stage, network: LocalNetwork, facts: Facts) -> bool:
     stage.chapter(
-        "A regulator joins",
-        "One command and an empty disk. It takes a snapshot from the members, and believes only what a quorum signed.",
+        "Add a regulator's node",
+        "The node starts with an empty disk and downloads a snapshot from the validators. It "
+        "trusts only what a quorum has signed.",
     )
     stage.command(f"tallystick observer run --config observers/{OBSERVER}/node.toml --join")
     log = network.start(OBSERVER, "--join").log
     network.wait_ready(OBSERVER)
     joined = re.search(rf"(?m)^{OBSERVER} joined at height (\d+) .*$", log.read_text())
     if joined is None:
-        return stage.check(False, "it runs, and has not joined from a snapshot")
+        return stage.check(False, "the node is running, but did not join from a snapshot")
     stage.quote(joined[0])
     facts["joined_at_height"] = int(joined[1])
     tell_common_root(stage, network)
@@ -132,24 +139,27 @@ def join(stage: Stage, network: LocalNetwork, facts: Facts) -> bool:
 
 
 def tell_common_root(stage: Stage, network: LocalNetwork) -> None:
-    """Of all nodes that run. `Trouble` if they come to none."""
+    """Print the state root that all running nodes share. Raise `Trouble` if they do not
+    converge.
+    """
     roots = network.wait_same_state(network.running)
     (root,) = set(roots.values())
-    stage.good(f"{len(roots)} nodes have one state root: {root[:24]}…")
+    stage.good(f"{len(roots)} nodes have the same state root: {root[:24]}…")
 
 
 def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: Day, facts: Facts) -> bool:
     stage = terminal.stage
     stage.chapter(
-        "A disk is stolen",
-        f"{DAMAGED} is down for maintenance, and somebody copies its data folder, and {BACKED_UP}'s backup. The keys are"
-        f" elsewhere. He knows the banks and {KNOWN} payments, and looks for them.",
+        "Search a stolen disk",
+        f"While {DAMAGED} is down for maintenance, a thief copies its data directory and "
+        f"{BACKED_UP}'s backup, but not the keys. The thief searches both for the banks' names "
+        f"and {KNOWN} known payments.",
     )
     code, said = terminal.run(
         *("ledger", "backup", "--config", f"nodes/{BACKED_UP}/node.toml"),
         *("--to", "backup", "--token", "tokens/operator.jwt"),
     )
-    held = stage.check(code == 0, f"{BACKED_UP} makes its backup while it runs")
+    held = stage.check(code == 0, f"{BACKED_UP} was backed up while running")
     facts["backup_state_root"] = state_root_in(said)
     network.signal(DAMAGED, signal.SIGTERM)
     stolen, opened = network.folder / "stolen", network.folder / "backup-opened"
@@ -163,13 +173,13 @@ def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: Day, facts: Fac
         facts["readable"][what] = {"known": len(known), "thief": thief, "owner": owner}
         held &= stage.check(
             thief == 0 and owner == len(known),
-            f"{what:20} {thief} of {len(known)} for the thief, {owner} for who has the backup's key",
+            f"{what:20} {thief} of {len(known)} found by the thief, {owner} with the backup's key",
         )
     return held
 
 
 def known_of(network: LocalNetwork, day: Day) -> dict[str, set[bytes]]:
-    """What to look for: the bytes of each as the ledger writes them."""
+    """Return the values to search for, by category, encoded as the ledger stores them."""
     receipts = [outcome.receipt for outcome in day.outcomes.values() if outcome.receipt is not None]
     signed = [receipt.transaction for receipt in receipts[:KNOWN]]
     paid = [each for each in map(decode, signed) if isinstance(each, Transfer)]
@@ -185,17 +195,20 @@ def known_of(network: LocalNetwork, day: Day) -> dict[str, set[bytes]]:
 
 def flip_and_mend(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bool:
     stage = terminal.stage
-    stage.chapter("A bit flips", f"On the disk of {DAMAGED}, which is still down.")
+    stage.chapter(
+        "Detect and repair disk corruption",
+        f"One bit is flipped on the disk of {DAMAGED}, which is still down.",
+    )
     config = ("--config", f"nodes/{DAMAGED}/node.toml")
     code, _ = terminal.run("ledger", "verify", *config)
-    held = stage.check(code == 0, "before, the ledger is sound")
+    held = stage.check(code == 0, "the ledger is intact before the change")
     files = (network.folder_of(DAMAGED) / "data" / "ledger").glob("*.ldb")
     stage.bad(flip_a_bit(max(files, key=lambda path: path.stat().st_size)))
     code, said = terminal.run("ledger", "verify", *config)
-    held &= stage.check(code == 3, f"the damage is found, and named (exit {code})")
+    held &= stage.check(code == 3, f"the corruption was detected and located (exit {code})")
     facts["damaged_heights"] = [int(height) for height in re.findall(r"\(height (\d+)\)", said)]
     code, _ = terminal.run("ledger", "repair", *config, last=3)
-    held &= stage.check(code == 0, "the ledger is made again, and nobody's word was taken for it")
+    held &= stage.check(code == 0, "the ledger was rebuilt, and all data from peers was verified")
     network.start(DAMAGED)
     network.wait_ready(DAMAGED)
     tell_common_root(stage, network)
@@ -203,19 +216,22 @@ def flip_and_mend(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bo
 
 
 def flip_a_bit(path: Path) -> str:
-    """Near the beginning, where a database's file has its blocks. What was done."""
+    """Flip one bit near the start of a database file, where its data blocks are. Return a
+    description of the change.
+    """
     data = bytearray(path.read_bytes())
     at = len(data) // 20
     data[at] ^= 1
     path.write_bytes(data)
-    return f"one bit of {path.name} is flipped: in byte {at:,} of {len(data):,}"
+    return f"flipped one bit of {path.name}, in byte {at:,} of {len(data):,}"
 
 
 def restore_the_backup(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bool:
     stage = terminal.stage
     stage.chapter(
-        "A backup is restored",
-        "The regulator's disk is gone. The backup comes back from a place that nobody need trust.",
+        "Restore a backup",
+        "The regulator's disk is lost. Its node is restored from a backup kept in untrusted "
+        "storage.",
     )
     network.kill(OBSERVER)
     shutil.rmtree(network.folder_of(OBSERVER) / "data")
@@ -228,10 +244,10 @@ def restore_the_backup(terminal: Terminal, network: LocalNetwork, facts: Facts) 
     shutil.copytree(network.folder / "backup", network.folder / "backup-changed")
     stage.bad(flip_a_bit(network.folder / "backup-changed" / "rows-000000.seg"))
     code, _ = terminal.run("ledger", "restore", "backup-changed", *config)
-    held = stage.check(code == 1, f"a changed backup is refused (exit {code})")
+    held = stage.check(code == 1, f"a modified backup is refused (exit {code})")
     code, said = terminal.run("ledger", "restore", "backup", *config)
     proven = code == 0 and state_root_in(said) == facts["backup_state_root"]
-    held &= stage.check(proven, "the true one proves its state root")
+    held &= stage.check(proven, "the original backup was restored, and its state root verified")
     network.start(OBSERVER)
     network.wait_ready(OBSERVER)
     tell_common_root(stage, network)
@@ -239,7 +255,7 @@ def restore_the_backup(terminal: Terminal, network: LocalNetwork, facts: Facts) 
 
 
 def state_root_in(said: str) -> str:
-    """The state root that a command tells, in hex; empty if it tells none."""
+    """Return the hex state root in a command's output, or an empty string if there is none."""
     found = re.search(r"state root ([0-9a-f]{64})", said)
     return found[1] if found else ""
 
@@ -249,14 +265,17 @@ def closing_rows(facts: Facts) -> list[tuple[str, str]]:
     thief, owner = (sum(each[name] for each in searched) for name in ("thief", "owner"))
     heights = ", ".join(str(height) for height in facts["damaged_heights"])
     rows = [
-        ("the lost payment", f"absent for ever, by block {facts.get('absent_at_height', '–')}"),
-        ("the regulator", f"joined at height {facts.get('joined_at_height', '–')}"),
         (
-            "the stolen disk and backup",
-            f"{thief} things can be read, {owner} with the backup's key",
+            "lost payment",
+            f"can never settle (proven at block {facts.get('absent_at_height', '–')})",
         ),
-        ("the flipped bit", f"named at heights {heights}, mended from peers"),
-        ("the restored backup", f"state root {facts['backup_state_root'][:24]}…"),
+        ("regulator's node", f"joined at height {facts.get('joined_at_height', '–')}"),
+        (
+            "stolen disk and backup",
+            f"{thief} values readable; {owner} with the backup's key",
+        ),
+        ("flipped bit", f"found at heights {heights}; repaired from peers"),
+        ("restored backup", f"state root {facts['backup_state_root'][:24]}…"),
     ]
     return rows + [
         (f"state root of {name}", f"{root[:24]}…") for name, root in facts["state_roots"].items()

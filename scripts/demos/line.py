@@ -1,7 +1,9 @@
-"""An app's line that dies at the worst moment: its connection to every node is made, and what it says then never arrives.
+"""Simulates a connection that fails at the worst moment: the client connects to every node, but its
+request never arrives.
 
-The app cannot tell that from a payment that was taken and an answer that was lost. Nothing of ours is replaced: each endpoint is
-the real node's, behind a port that passes on the first words of a TLS connection and swallows the rest.
+The client cannot distinguish this from a payment that was received and whose response was lost. No
+Tallystick code is mocked. Each endpoint is a real node behind a proxy that forwards the start of
+the TLS handshake and drops everything that the client sends after it.
 """
 
 import contextlib
@@ -36,7 +38,9 @@ class _Swallow(socketserver.BaseRequestHandler):
 
 @contextlib.contextmanager
 def dying_line(network: LocalNetwork, path: Path) -> Iterator[None]:
-    """While the block runs, `path` is a network file whose endpoints are reached over such a line."""
+    """Write a network file to `path` whose endpoints drop all requests. The proxies run until the
+    `with` block exits.
+    """
     document = network.document
     with contextlib.ExitStack() as open_ports:
         for entry in document["endpoints"]:

@@ -1,8 +1,9 @@
-"""What all demos have in common: a network made in sight, an operator's terminal in its folder, and an end that leaves nothing
-running unless it was asked for.
+"""Shared steps of all demos: creating the network, running CLI commands in its directory, and
+stopping it unless `--keep` is given.
 
-A demo is its story: `perform` gives it a stage and a running network, and gets back whether all held, and the closing table for
-machines. Not here: what is shown how (`demos.stage`), how processes are started and found (`localnet.network`).
+`perform` passes a stage and a running network to a demo's scenario, which returns whether all
+checks passed and a summary for `--json`. Output formatting is in `demos.stage`, and process
+management is in `localnet.network`.
 """
 
 import argparse
@@ -21,33 +22,35 @@ from demos.stage import Stage
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble, stop_left_over, tallystick
 from tallystick.contracts.levels import NEWEST
 
-WHAT = {OBSERVER: "observer, checks it all", BOOKS: "history, statements, pages"}
+WHAT = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
 
 Story = Callable[[Stage, LocalNetwork], tuple[bool, dict[str, Any]]]
-"""Whether all held, and the closing table for machines."""
+"""A demo scenario. It returns whether all checks passed, and the summary for `--json`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """Where a story begins."""
+    """The initial network configuration for a demo."""
 
     headline: str
     observer: bool = True
-    """The regulator's observer runs from the start."""
+    """Whether to start the regulator's observer with the validators."""
     books: bool = False
-    """So do the books: history, statements and pages."""
+    """Whether to start the books service (history, statements and web pages)."""
     window_s: int = 60
     """See `network init --window`."""
     ready_s: float = 45.0
-    """How long its processes may take to start."""
+    """How long to wait for each process to start."""
     level: int = NEWEST
-    """The ledger's level when the story begins."""
+    """The protocol level at the start of the demo."""
     found: Callable[[Path], LocalNetwork] | None = None
-    """Makes the network in a folder that does not exist yet; None: this release does."""
+    """Creates the network in a directory that does not exist yet. If None, the current release
+    creates it.
+    """
 
 
 def perform(stage: Stage, options: argparse.Namespace, setting: Setting, story: Story) -> int:
-    """The whole demo; 0 if everything held."""
+    """Create a network, run a demo scenario on it and clean up. Return 0 if all checks passed."""
     began = time.monotonic()
     folder = options.folder.resolve()
     stage.console.print(f"[bold]Tallystick[/]: {setting.headline}")
@@ -61,24 +64,32 @@ def perform(stage: Stage, options: argparse.Namespace, setting: Setting, story: 
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     stage.console.print(
-        f"\n[dim]{time.monotonic() - began:.0f} seconds in all. The network's files are in {folder}[/]"
+        f"\n[dim]Finished in {time.monotonic() - began:.0f} seconds. The network's files are "
+        f"in {folder}[/]"
     )
     if options.keep and finished:
         show_how_to_go_on(stage, network)
     elif finished:
-        stage.console.print("[dim]With --keep the network goes on running, for you to try.[/]")
+        stage.console.print("[dim]Add --keep to leave the network running and try it yourself.[/]")
     return 0 if finished else 1
 
 
 def make_network(
     stage: Stage, folder: Path, options: argparse.Namespace, setting: Setting
 ) -> LocalNetwork:
-    nodes = "four banks' nodes" + (" and a regulator's observer" if setting.observer else "")
-    stage.chapter("A network is made", f"A genesis file, identities and certificates; {nodes}.")
+    nodes = "one validator for each of four banks" + (
+        ", plus a regulator's observer" if setting.observer else ""
+    )
+    stage.chapter(
+        "Create a network", f"Generate the genesis file, keys and certificates. Start {nodes}."
+    )
     stop_left_over(folder)
     if folder.exists():
         if not (folder / "genesis.json").is_file() and any(folder.iterdir()):
-            raise Trouble(f"{folder} holds something else: name another place with --folder")
+            raise Trouble(
+                f"{folder} is not empty and does not contain a network; choose another directory "
+                "with --folder"
+            )
         shutil.rmtree(folder)
     if setting.found is not None:
         network = setting.found(folder)
@@ -91,7 +102,7 @@ def make_network(
     try:
         for name in names:
             network.start(name)
-        with stage.progress("the nodes start and find each other", len(names)) as bar:
+        with stage.progress("starting the nodes", len(names)) as bar:
             for name in names:
                 network.wait_ready(name, setting.ready_s)
                 bar.advance()
@@ -101,7 +112,7 @@ def make_network(
         network.stop()
         raise
     for name in names:
-        what = WHAT.get(name, "member, votes")
+        what = WHAT.get(name, "validator")
         stage.tell(
             f"{name:10} process {network.running[name].pid:<8} {network.endpoint(name)[0]}   [dim]{what}[/]"
         )
@@ -110,13 +121,17 @@ def make_network(
 
 @dataclass(frozen=True, slots=True)
 class Terminal:
-    """Somebody at the one command, in the network's folder: each line is shown as it is run, and answers in its own words."""
+    """Runs `tallystick` commands in the network's directory, and prints each command and its
+    output.
+    """
 
     stage: Stage
     folder: Path
 
     def run(self, *words: str, last: int = 0) -> tuple[int, str]:
-        """(exit status, what it said). The last `last` lines of that are quoted; 0: all."""
+        """Run a command and return its exit status and output. Print the last `last` lines of the
+        output, or all lines if `last` is 0.
+        """
         self.stage.command(f"tallystick {shlex.join(words)}")
         run = subprocess.run(
             tallystick(*words), capture_output=True, text=True, check=False, cwd=self.folder
@@ -126,7 +141,9 @@ class Terminal:
         return run.returncode, said
 
     def verify(self, path: Path, what: str) -> bool:
-        """A receipt or a proof verifies offline, and does not with one byte changed."""
+        """Check that a receipt or proof verifies offline, and that it fails after one byte is
+        changed.
+        """
         name = str(path.relative_to(self.folder))
         code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json")
         held = self.stage.check(code == 0, f"{what} verifies")
@@ -134,11 +151,16 @@ class Terminal:
         changed.write_bytes(with_a_changed_byte(path.read_bytes()))
         name = str(changed.relative_to(self.folder))
         code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json", last=1)
-        return self.stage.check(code == 1, f"with one byte changed it fails (exit {code})") and held
+        return (
+            self.stage.check(
+                code == 1, f"with one byte changed, verification fails as it should (exit {code})"
+            )
+            and held
+        )
 
 
 def with_a_changed_byte(document: bytes) -> bytes:
-    """The same file with one hex digit in the middle of its longest hex string replaced by another."""
+    """Return `document` with one digit changed in the middle of its longest hex string."""
     runs = [
         run for run in document.split(b'"') if len(run) >= 64 and not run.strip(b"0123456789abcdef")
     ]
@@ -151,7 +173,7 @@ def with_a_changed_byte(document: bytes) -> bytes:
 def show_how_to_go_on(stage: Stage, network: LocalNetwork) -> None:
     here, command = network.folder, Path(sys.executable).with_name("tallystick")
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
-    stage.console.print("\n[bold]The network goes on running[/]")
+    stage.console.print("\n[bold]The network is still running[/]")
     for name in sorted(network.running):
         stage.tell(f"{name:10} {network.endpoint(name)[0]}")
     stage.console.print("\n[bold]Try next[/]")
@@ -164,12 +186,12 @@ def show_how_to_go_on(stage: Stage, network: LocalNetwork) -> None:
     ):
         stage.command(line)
     if BOOKS in network.running:
-        stage.console.print("\n[bold]Look at it[/]")
+        stage.console.print("\n[bold]Open the web pages[/]")
         stage.tell(
-            f"{network.endpoint(BOOKS)[0]}/   a certificate of its own, so the browser asks first"
+            f"{network.endpoint(BOOKS)[0]}/   (your browser will warn about the demo's certificate)"
         )
-        stage.tell(f"sign in with the text of {here}/tokens/bank-a.jwt, or of regulator.jwt")
-    stage.console.print("\n[bold]End it[/]")
+        stage.tell(f"sign in with the token in {here}/tokens/bank-a.jwt or regulator.jwt")
+    stage.console.print("\n[bold]Stop the network[/]")
     stage.command(f"kill $(cat {here}/pids)")
 
 

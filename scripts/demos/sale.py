@@ -1,4 +1,6 @@
-"""The demo's last chapter: a shop asks for money, and whoever scans its code pays, once."""
+"""The last chapter of the settlement demo: a shop creates a payment request, which can be paid only
+once.
+"""
 
 from demos.network import Terminal
 from demos.stage import Stage
@@ -8,10 +10,11 @@ PRICE = ("12.50", "USD")
 
 
 def sell(stage: Stage, network: LocalNetwork) -> bool:
-    """Whether the request was paid by its code's text, and only once."""
+    """Create a payment request and pay it twice. Return whether exactly one payment was made."""
     stage.chapter(
-        "A shop is paid",
-        "It asks by one text, which is also a QR code; its bank signs whose it is.",
+        "Pay a shop's QR code",
+        "The shop creates a payment request, as text and as a QR code. Its bank's signature "
+        "identifies the payee.",
     )
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
     terminal = Terminal(stage, network.folder)
@@ -21,6 +24,13 @@ def sell(stage: Stage, network: LocalNetwork) -> bool:
     )
     text = said.split("\n", 1)[0]
     code, said = terminal.run("pay", text, "--as", "bank-a")
-    held = stage.check(code == 0 and "order-1001" in said, "the code's text is all that it takes")
+    held = stage.check(
+        code == 0 and "order-1001" in said, "the payer needed only the text of the request"
+    )
     code, said = terminal.run("pay", text, "--as", "bank-a")
-    return stage.check(code == 0 and "already paid" in said, "the same again pays nothing") and held
+    return (
+        stage.check(
+            code == 0 and "already paid" in said, "paying the same request again moves no money"
+        )
+        and held
+    )

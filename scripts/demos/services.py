@@ -1,8 +1,10 @@
-"""The fourth demo: a bank's back end around the ledger, every service a real one, and each of them dies once while the banks pay.
+"""The `services` demo: a bank's full back end with real servers, each of which is killed once while
+payments continue.
 
-The story: databases, broker, cache, issuer, balancer and alarms start; an app and a person sign on at the bank's own issuer; a payment goes
-through the balancer and comes out as an event; a node is killed, and the alarm about it arrives; then each service is killed in turn.
-In the end the ledger, PostgreSQL, Kafka and Redis must have the same totals.
+The databases, message broker, cache, identity provider, load balancer and alerting start. An app
+and a user authenticate with the bank's identity provider. A payment passes through the load
+balancer and is published as an event. A node is killed, which fires an alert, and then each service
+is killed in turn. At the end, the ledger, PostgreSQL, Kafka and Redis must have the same totals.
 """
 
 import argparse
@@ -26,21 +28,21 @@ from servers.keeping import kept_folder
 from servers.keycloak_people import sign_in
 from servers.keycloak_realms import SignOn
 
-HEADLINE = "a bank's back end, and each part of it dies once"
+HEADLINE = "a bank's back end survives the crash of each service"
 AMOUNT = "12.50"
 SHOWN = ("account", "moved_minor", "asset", "balance_minor", "status", "place", "id")
-"""Of an event."""
+"""The event fields that the demo prints."""
 READY_S = 180.0
-"""Java and three databases start beside the nodes."""
+"""Startup timeout. It is long because Java and three databases start alongside the nodes."""
 SETTLES_S = 10.0
-"""Within this time a payment must settle while a service is dead."""
+"""A payment must settle within this time while a service is down."""
 
 Facts = dict[str, Any]
 T = TypeVar("T")
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
+    """Run the services demo. Return 0 if all checks passed."""
     story = Story(stage, kept_folder(None) / "demo")
 
     def found(folder: Path) -> LocalNetwork:
@@ -51,7 +53,7 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
     kept = False
     try:
         setting = Setting(
-            "a bank's back end, and each part of it dies once", books=True, found=found
+            "a bank's back end survives the crash of each service", books=True, found=found
         )
         code = perform(stage, options, setting, lambda _, network: story.tell(network))
         kept = options.keep and code == 0
@@ -63,7 +65,7 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
 @dataclass
 class Story:
-    """What happens, and what was seen."""
+    """The steps of the services demo and the results that they record."""
 
     stage: Stage
     folder: Path
@@ -80,7 +82,7 @@ class Story:
     @property
     def sign_on(self) -> SignOn:
         if self._sign_on is None:
-            raise Trouble("the issuer has not been started")
+            raise Trouble("the identity provider has not been started")
         return self._sign_on
 
     def stop(self) -> None:
@@ -88,36 +90,38 @@ class Story:
             self._back_end.stop()
 
     def start_services(self, network: LocalNetwork) -> None:
-        """Chapter 1, second half: what nodes and books want to find when they start."""
+        """Start the services that the nodes and the books service need at startup (part of chapter
+        1).
+        """
         stage = self.stage
-        stage.tell("the first time, the services are installed, which takes some minutes")
+        stage.tell("The first run installs the services, which takes a few minutes.")
         back_end = self._back_end = BackEnd(self.folder, network)
         back_end.remove_old()
-        with ThreadPoolExecutor(1) as aside:  # the issuer takes longest
+        with ThreadPoolExecutor(1) as aside:  # Keycloak is the slowest to start
             issuer = aside.submit(timed, back_end.sign_on)
             for name, what in (
-                ("postgres", "three PostgreSQL under Patroni"),
+                ("postgres", "three PostgreSQL servers under Patroni"),
                 ("kafka", "Kafka"),
                 ("redis", "Redis"),
             ):
                 _, seconds = timed(partial(back_end.start, name))
-                stage.good(f"{what}, after {seconds:.0f} s")
+                stage.good(f"{what}: ready in {seconds:.0f} s")
             self._sign_on, seconds = issuer.result()
-        stage.good(f"Keycloak at {self._sign_on.issuer}, after {seconds:.0f} s")
+        stage.good(f"Keycloak at {self._sign_on.issuer}: ready in {seconds:.0f} s")
         back_end.tell(self._sign_on)
 
     def tell(self, network: LocalNetwork) -> tuple[bool, Facts]:
-        """All other chapters; whether all held, and the closing table for machines."""
+        """Run the remaining chapters. Return whether all checks passed, and the summary."""
         back_end = self.back_end
-        self.stage.chapter("What needs a running network starts")
+        self.stage.chapter("Start the services that depend on the network")
         for name, what in (
-            ("haproxy", "HAProxy, one address for the four nodes"),
-            ("nginx", "nginx in front of the books' pages"),
+            ("haproxy", "HAProxy, one address for all four nodes"),
+            ("nginx", "nginx in front of the web pages"),
             ("prometheus", "Prometheus and Alertmanager"),
-            ("relay", "the relay from the books to Kafka"),
+            ("relay", "the relay from the books service to Kafka"),
         ):
             _, seconds = timed(partial(back_end.start, name))
-            self.stage.good(f"{what}, after {seconds:.0f} s")
+            self.stage.good(f"{what}: ready in {seconds:.0f} s")
         held = self.sign_people_on(network) and self.pay(network)
         with Load(network) as load:
             self.lose_a_node(network)
@@ -127,27 +131,31 @@ class Story:
         self.facts["state_roots"] = network.wait_same_state(network.running.keys() - {BOOKS})
         roots = [str(entry["root_account"]) for entry in network.document["participants"]]
         held &= self.compare(network, roots + accounts)
-        self.stage.table("The back end", self.closing_rows())
+        self.stage.table("Summary", self.closing_rows())
         return held, self.facts
 
     def sign_people_on(self, network: LocalNetwork) -> bool:
         person = self.sign_on
         self.stage.chapter(
-            "A person signs on",
-            f"{BANK} has its own issuer. The network believes it about {BANK}, and about nobody else.",
+            "Sign in with single sign-on",
+            f"{BANK} runs its own identity provider. The network trusts it only for {BANK}'s "
+            "users and apps.",
         )
         address, certificate = network.endpoint(BOOKS)
         name = sign_in(address, person, [certificate])
         return self.stage.check(
             bool(name),
-            f"{name} is signed in to the books' pages, with a password and a code from an authenticator",
+            f"{name} signed in to the web pages with a password and a one-time code",
         )
 
     def pay(self, network: LocalNetwork) -> bool:
-        """An app pays through the balancer with a token of its bank's issuer; the payment comes out of Kafka."""
+        """Pay through the load balancer with a token from the bank's identity provider, and check
+        that the payment appears in Kafka.
+        """
         self.stage.chapter(
-            "An app pays, and the payment is an event",
-            "By one address for all nodes. Whoever reads the topic in the bank's back end hears of it.",
+            "Send a payment and receive it as an event",
+            "The app uses one address for all nodes. The bank's other systems read the "
+            "payment from a Kafka topic.",
         )
         terminal = Terminal(self.stage, network.folder)
         roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
@@ -160,10 +168,10 @@ class Story:
         held = self.stage.check(code == 0, "paid through HAProxy, with a token from Keycloak")
         event = self.event_of(roots["bank-b"])
         self.stage.quote(json.dumps({name: event[name] for name in SHOWN}, indent=1))
-        return self.stage.check(event["moved_minor"] == "1250", "the payee's side of it in Kafka") and held  # fmt: skip
+        return self.stage.check(event["moved_minor"] == "1250", "the payee's credit was published to Kafka") and held  # fmt: skip
 
     def event_of(self, account: str) -> dict[str, Any]:
-        """The newest event of an account, once there is one."""
+        """Wait until Kafka has an event for `account`, and return the latest one."""
         found: list[dict[str, Any]] = []
 
         def comes() -> bool:
@@ -171,11 +179,11 @@ class Story:
             found.extend(each for each in entries if each["account"] == account)
             return bool(found)
 
-        wait_until(comes, "the payment's event does not come")
+        wait_until(comes, "the payment's event did not appear in Kafka")
         return found[-1]
 
     def lose_a_node(self, network: LocalNetwork) -> None:
-        self.stage.chapter("A node is killed", "Somebody has to be told. The banks pay on.")
+        self.stage.chapter("Crash a node", "Payments continue, and an alert notifies the operator.")
         victim = network.leader()
         began = time.monotonic()
         network.kill(victim)
@@ -186,30 +194,34 @@ class Story:
         network.start(victim)
         network.wait_ready(victim)
         self.facts["alarm_s"] = round(seconds, 1)
-        self.stage.good(f"the alarm about {victim} was there after {seconds:.0f} s")
+        self.stage.good(f"the alert for {victim} fired after {seconds:.0f} s")
 
     def lose_each_service(self, load: Load) -> None:
         self.stage.chapter(
-            "Each service is killed once",
-            "SIGKILL to all of its processes, while four banks pay. The manual says what stops meanwhile.",
+            "Crash each service",
+            "Each service is killed with SIGKILL while four banks send payments. The manual "
+            "lists what is unavailable during each outage.",
         )
         for name in SERVICES:
             self.back_end.kill(name)
             began = time.monotonic()
             settled = partial(load.settled_since, began)
-            wait_until(settled, f"nothing settles without {name}", SETTLES_S)
+            wait_until(settled, f"no payment settled while {name} was down", SETTLES_S)
             self.facts["settled_after_ms"][name] = round(1000 * (time.monotonic() - began))
             _, seconds = timed(partial(self.back_end.start, name))
             found = load.look_after()
-            self.stage.good(f"{name:10} killed, works again after {seconds:3.0f} s; {found:6,} payments settled")  # fmt: skip
+            self.stage.good(f"{name:10} killed, recovered in {seconds:3.0f} s; {found:6,} payments settled")  # fmt: skip
 
     def compare(self, network: LocalNetwork, accounts: list[str]) -> bool:
         self.stage.chapter(
-            "All totals are equal",
-            f"What {len(accounts)} accounts have, asked of four places.",
+            "Reconcile the balances",
+            f"Compare the balances of {len(accounts)} accounts in the ledger, PostgreSQL, "
+            "Kafka and Redis.",
         )
         back_end, height = self.back_end, network.status(OBSERVER)["height"]
-        wait_until(lambda: network.status(BOOKS)["height"] >= height, "the books lag")
+        wait_until(
+            lambda: network.status(BOOKS)["height"] >= height, "the books service did not catch up"
+        )
         ledger = asyncio.run(in_ledger(network, accounts))
         found = {
             "the ledger": ledger,
@@ -227,8 +239,8 @@ class Story:
     def closing_rows(self) -> list[tuple[str, str]]:
         facts = self.facts
         return [
-            ("payments settled meanwhile, none lost", f"{facts['payments']:,}"),
-            ("a killed node is told of after", f"{facts['alarm_s']:.0f} s"),
+            ("payments settled (none lost)", f"{facts['payments']:,}"),
+            ("time from node crash to alert", f"{facts['alarm_s']:.0f} s"),
             *(
                 (f"{name} killed: next payment after", f"{after_ms:,} ms")
                 for name, after_ms in facts["settled_after_ms"].items()
@@ -237,6 +249,6 @@ class Story:
 
 
 def timed(work: Callable[[], T]) -> tuple[T, float]:
-    """What the work returns, and how many seconds it took."""
+    """Call `work`, and return its result and the elapsed time in seconds."""
     began = time.monotonic()
     return work(), time.monotonic() - began

@@ -1,8 +1,10 @@
-"""The first demo: four banks settle a day of payments, lose their leader in the middle, and can prove every outcome.
+"""The `settlement` demo: four banks settle a day of payments, survive a leader crash, and verify
+every outcome.
 
-The story in six chapters: a network is made; money is issued; the day is played; the books are compared with an addition that
-imports nothing of Tallystick (`demos.books`); receipts are verified offline; a shop is paid. Nothing is staged: the processes, the signatures,
-the SIGKILL and the files are real, and the closing table is computed from verified receipts and certified state.
+It has six chapters: create a network, issue money, settle the payments, reconcile them with an
+independent calculation (`demos.books`), verify receipts offline, and pay a shop. Nothing is mocked.
+The processes, signatures, SIGKILL and files are real, and the summary is computed from verified
+receipts and certified state.
 """
 
 import argparse
@@ -23,31 +25,33 @@ from localnet.network import OBSERVER, LocalNetwork
 
 DAY = Path(__file__).with_name("day.csv")
 PAYMENTS_PER_S = 450
-"""How fast the day is played: a day in twelve seconds, far below what the network takes."""
+"""The submission rate. The day takes twelve seconds at this rate, which is far below the network's
+capacity.
+"""
 KILL_AT, RESTART_AT = 0.35, 0.65
-"""Parts of the day after which the leader is killed, and started again."""
+"""The fractions of the day's payments after which the leader is killed and restarted."""
 
 
 @dataclass(slots=True)
 class Night:
-    """What happened to the leader."""
+    """Details of the leader crash that the demo causes."""
 
     leader: str = ""
     survivor: str = ""
-    """Whom to ask meanwhile."""
+    """The validator to query while the leader is down."""
     killed_s: float = 0.0
     height: int = 0
-    """Of the survivor, just after the kill."""
+    """The survivor's height just after the leader was killed."""
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
-    setting = Setting("four banks, one day, every outcome provable", books=True)
+    """Run the settlement demo. Return 0 if all checks passed."""
+    setting = Setting("four banks settle a day of payments and verify every outcome", books=True)
     return perform(stage, options, setting, lambda *cast: asyncio.run(tell(*cast)))
 
 
 async def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
-    """Chapters 2 to 6; whether all held, and the closing table for machines."""
+    """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
     rows = list(demos.books.read(DAY))
     morning = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK]
@@ -63,26 +67,27 @@ async def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, dict[str, Any
 
 async def issue(stage: Stage, tellers: Tellers, morning: list[Row], payments: list[Row]) -> None:
     stage.chapter(
-        "Money is issued",
-        "Banks open their customers' accounts; the central bank issues dollars and euros.",
+        "Open accounts and issue money",
+        "The banks open customer accounts. The central bank issues dollars and euros.",
     )
     names = sorted({row.payer for row in payments} | {row.receiver for row in morning + payments})
-    with stage.progress("accounts are opened", len(names)) as bar:
+    with stage.progress("opening accounts", len(names)) as bar:
         await tellers.open_accounts(names, bar.advance)
-    stage.good(f"{len(names)} accounts of {len(tellers.banks)} banks, each with a key of its own")
-    with stage.progress("money is issued", len(morning)) as bar:
+    stage.good(f"{len(names)} accounts opened at {len(tellers.banks)} banks, each with its own key")
+    with stage.progress("issuing money", len(morning)) as bar:
         await tellers.issue(morning, bar.advance)
     for asset in demos.day.ASSETS:
         total = sum(row.amount_minor for row in morning if row.asset == asset)
-        stage.good(f"{money(total)} {asset} issued by the central bank's key")
+        stage.good(f"{money(total)} {asset} issued by the central bank")
 
 
 async def settle_day(
     stage: Stage, network: LocalNetwork, tellers: Tellers, payments: list[Row]
 ) -> tuple[Day, Night]:
     stage.chapter(
-        "The day is settled",
-        f"{len(payments):,} payments from {DAY.name}, signed by the wallet SDK, submitted to all four nodes.",
+        "Settle a day of payments and crash the leader",
+        f"The wallet SDK signs {len(payments):,} payments from {DAY.name} and submits them to "
+        "the four validators.",
     )
     night = Night()
     with stage.progress("payments", len(payments)) as bar:
@@ -96,20 +101,24 @@ async def settle_day(
         night.survivor = next(name for name in network.members if name != night.leader)
         night.height = await asyncio.to_thread(height, network, night.survivor)
         stage.bad(
-            f"the leader {night.leader} is killed: SIGKILL to process {victim} after {done:,} payments"
+            f"killed the leader, {night.leader}, after {done:,} payments (SIGKILL to process "
+            f"{victim})"
         )
         await reached(day, running, int(RESTART_AT * len(payments)))
         stage.good(
-            f"the others went on after {day.longest_pause_ms(night.killed_s):,.0f} ms without a leader"
+            f"the other validators resumed after {day.longest_pause_ms(night.killed_s):,.0f} "
+            "ms without a leader"
         )
         await catch_up(stage, network, night)
         await running
-    stage.good(f"{day.done:,} payments answered, each receipt verified before it was counted")
+    stage.good(f"{day.done:,} payments are final, each with a verified receipt")
     return day, night
 
 
 async def catch_up(stage: Stage, network: LocalNetwork, night: Night) -> None:
-    """Start the killed node again; it fetches what it missed and checks every certificate."""
+    """Restart the killed validator, and wait while it fetches and verifies the blocks that it
+    missed.
+    """
     process = await asyncio.to_thread(network.start, night.leader)
     began = time.monotonic()
     await asyncio.to_thread(network.wait_ready, night.leader)
@@ -121,8 +130,8 @@ async def catch_up(stage: Stage, network: LocalNetwork, night: Night) -> None:
     caught_up_ms = 1000 * (time.monotonic() - began)
     stage.check(
         mine >= goal,
-        f"{night.leader} is back, process {process.pid}; after {caught_up_ms:,.0f} ms it has the"
-        f" {goal - night.height} blocks that were made since it was killed",
+        f"{night.leader} restarted (process {process.pid}) and caught up on "
+        f"{goal - night.height} blocks in {caught_up_ms:,.0f} ms",
     )
 
 
@@ -131,7 +140,7 @@ def height(network: LocalNetwork, name: str) -> int:
 
 
 async def reached(day: Day, running: asyncio.Task[None], payments: int) -> None:
-    """Until so many payments are answered, or the play has ended."""
+    """Wait until `payments` payments are final or the `running` task has ended."""
     while day.done < payments and not running.done():
         await asyncio.sleep(0.02)
     if running.done():
@@ -142,8 +151,8 @@ async def close_books(
     stage: Stage, network: LocalNetwork, tellers: Tellers, day: Day, night: Night, books: Books
 ) -> tuple[bool, dict[str, Any]]:
     stage.chapter(
-        "The books are closed",
-        "Certified state, against an addition of the input file that imports nothing of ours.",
+        "Reconcile the ledger",
+        "Compare the ledger with totals that an independent script computes from the input file.",
     )
     roots = await asyncio.to_thread(network.wait_same_state, [*network.members, OBSERVER])
     balances = await tellers.balances(OBSERVER)
@@ -165,24 +174,26 @@ async def close_books(
         "balances_equal": balances == expected,
         "supply_conserved": held == issued,
     }
-    stage.table("The day", closing_rows(result, day))
+    stage.table("Summary", closing_rows(result, day))
     ok = stage.check(
         result["settled"] == books.settled - len(tellers.issued),
-        "as many settled as the addition says",
+        "the number of settled payments matches the independent calculation",
     )
     ok &= stage.check(
-        rejected == dict(sorted(books.rejected.items())), "as many rejected, for the same reasons"
+        rejected == dict(sorted(books.rejected.items())),
+        "the number of rejected payments matches for every reason code",
     )
-    ok &= stage.check(
-        balances == expected, f"{len(expected)} balances equal the independent addition"
-    )
+    ok &= stage.check(balances == expected, f"{len(expected)} balances in the ledger match")
     told = await tellers.balances_in_books()
-    ok &= stage.check(told == expected, f"{len(told)} balances equal in the books' history, too")
+    ok &= stage.check(
+        told == expected, f"{len(told)} balances in the books service (the indexer) match"
+    )
     ok &= stage.check(
         held == issued, "supply conserved: " + ", ".join(f"{money(held[a])} {a}" for a in held)
     )
     ok &= stage.check(
-        len(set(roots.values())) == 1, f"{len(roots)} state roots equal, the observer's among them"
+        len(set(roots.values())) == 1,
+        f"all {len(roots)} nodes, including the observer, have the same state root",
     )
     return ok, result
 
@@ -191,8 +202,8 @@ def closing_rows(result: dict[str, Any], day: Day) -> list[tuple[str, str]]:
     rows = [("settled", f"{result['settled']:,}")]
     rows += [(f"rejected: {reason}", f"{count:,}") for reason, count in result["rejected"].items()]
     rows += [
-        ("sent twice, answered by the first receipt", f"{day.repeated:,}"),
-        ("payments per second (as offered)", f"{result['payments_per_s']:,.0f}"),
+        ("duplicates (original receipt returned)", f"{day.repeated:,}"),
+        ("payments per second (offered load)", f"{result['payments_per_s']:,.0f}"),
         (
             "finality p50 / p99",
             f"{result['finality_p50_ms']:.1f} / {result['finality_p99_ms']:.1f} ms",
@@ -207,8 +218,9 @@ def closing_rows(result: dict[str, Any], day: Day) -> list[tuple[str, str]]:
 
 def verify_offline(stage: Stage, network: LocalNetwork, day: Day) -> bool:
     stage.chapter(
-        "Receipts are verified",
-        "Offline: a file and the genesis file, no network, no trust in who sent it.",
+        "Verify receipts offline",
+        "Verification needs only the receipt and the genesis file. It does not contact the "
+        "network or trust the sender.",
     )
     folder = network.folder / "receipts"
     folder.mkdir(exist_ok=True)

@@ -1,4 +1,6 @@
-"""What a demo shows: numbered chapters, progress while something lasts, and a closing table. Plain text where no terminal is."""
+"""Console output of the demos: numbered chapters, progress bars and a summary table. Output is
+plain text when it is not a terminal.
+"""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -18,17 +20,17 @@ from rich.text import Text
 
 
 class Meter(Protocol):
-    """Something that counts up to a total."""
+    """A progress bar that counts up to a total."""
 
     def advance(self, steps: int = 1) -> None: ...
 
     def say(self, text: str) -> None:
-        """Change the words beside the bar."""
+        """Change the label of the progress bar."""
         ...
 
 
 class Stage:
-    """One demo's output, on standard output."""
+    """Prints a demo's chapters, checks and tables to standard output."""
 
     def __init__(self) -> None:
         self.console = Console(highlight=False)
@@ -45,7 +47,7 @@ class Stage:
         self.console.print(f"   {text}")
 
     def quote(self, text: str) -> None:
-        """Another program's words, each line cut at the terminal's edge."""
+        """Print another program's output, truncating each line at the terminal width."""
         for line in text.strip().splitlines():
             self.console.print(Text(f"   {line}", style="dim"), no_wrap=True, overflow="ellipsis")
 
@@ -61,7 +63,7 @@ class Stage:
 
     @contextlib.contextmanager
     def progress(self, text: str, total: int) -> Iterator[Meter]:
-        """A bar while the block runs; nothing without a terminal."""
+        """Show a progress bar during the `with` block, if the output is a terminal."""
         columns = (
             SpinnerColumn(),
             TextColumn("{task.description}"),
@@ -88,7 +90,7 @@ class Stage:
         self.console.print(show)
 
     def command(self, line: str) -> None:
-        """A command line to copy: never wrapped."""
+        """Print a command line without wrapping it, so that it can be copied."""
         self.console.print(Text(f"   {line}", style="cyan"), soft_wrap=True)
 
 

@@ -1,7 +1,8 @@
-"""The demo's counters: one wallet of the SDK per bank, a key per customer, and a record of every verified answer.
+"""Submits the demo's payments, using one SDK wallet per bank and one key per customer, and records
+every verified outcome.
 
-Decided here: how a line of the file becomes a signed payment (a line that comes again is the same bytes again), and how the
-times in the closing table are measured: from handing over to the verified receipt.
+Each CSV row becomes a signed payment, and a duplicate row produces identical bytes. The latencies
+in the summary are measured from submission to the verified receipt.
 """
 
 import asyncio
@@ -28,18 +29,20 @@ from tallystick.wallet.core.signed import Signed, seal
 from tallystick.wallet.signers import LocalSigner
 
 TURN_S = 0.02
-"""Payments that fall due within this time leave a bank together."""
+"""Payments that become due within this interval are submitted as one batch per bank."""
 CHUNK = 200
 
 Tick = Callable[[int], None]
 
 
 class Day:
-    """Every answer of the day. Times in seconds of the monotonic clock."""
+    """The outcomes and latencies of the day's payments. Times are in seconds on the monotonic
+    clock.
+    """
 
     def __init__(self) -> None:
         self.outcomes: dict[bytes, FinalOutcome] = {}
-        """Body id → verified outcome."""
+        """Verified outcomes, by body id."""
         self.latencies_s: list[float] = []
         self.heights: list[tuple[float, int]] = []
         self.repeated = 0
@@ -62,7 +65,7 @@ class Day:
         return sum(isinstance(outcome, Settled) for outcome in self.outcomes.values())
 
     def rejected(self) -> dict[str, int]:
-        """Reason → count, sorted by reason."""
+        """Return the number of rejected payments for each reason code, sorted by code."""
         found = Counter(
             outcome.reason.code
             for outcome in self.outcomes.values()
@@ -75,7 +78,7 @@ class Day:
         return 1000 * ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
 
     def longest_pause_ms(self, after_s: float) -> float:
-        """The longest time without a new block in the five seconds after `after_s`."""
+        """Return the longest interval without a new block in the five seconds after `after_s`."""
         times = [when for when, _ in self.heights]
         pauses = [
             1000 * (late - max(early, after_s))
@@ -85,7 +88,7 @@ class Day:
         return max(pauses, default=0.0)
 
     def samples(self) -> dict[str, bytes]:
-        """One receipt of a settled and one of a rejected payment, as files."""
+        """Return the serialized receipts of one settled and one rejected payment."""
         found: dict[str, bytes] = {}
         for outcome in self.outcomes.values():
             kind = "settled" if isinstance(outcome, Settled) else "rejected"
@@ -95,7 +98,7 @@ class Day:
 
 
 class Tellers:
-    """All banks' wallets and customers."""
+    """The wallets of all banks and the keys of their customers."""
 
     def __init__(self, network: LocalNetwork) -> None:
         self.network = network
@@ -110,17 +113,18 @@ class Tellers:
             for name in [*self.banks, demos.day.CENTRAL_BANK]
         }
         for at, bank in enumerate(self.banks):
-            self._wallets[bank].endpoints.prefer(at)  # each bank begins at its own node
+            self._wallets[bank].endpoints.prefer(at)  # each bank tries its own node first
         found = {limits(network, asset) for asset in demos.day.ASSETS}
         self._tier = next(iter(found))[0]
         self.limits = (demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
         if found != {(self._tier, *self.limits)}:
             raise Trouble(
-                f"{demos.day.__name__} was made for other limits than the genesis file's: {sorted(found)}"
+                f"the limits in the genesis file differ from those that {demos.day.__name__} "
+                f"assumes: {sorted(found)}"
             )
 
     async def open_accounts(self, names: Sequence[str], tick: Tick) -> None:
-        """An account and a key for each customer; each bank opens its own."""
+        """Generate a key for each customer and open an account at the customer's bank."""
 
         async def of_bank(bank: str) -> None:
             wallet = self._wallets[bank]
@@ -143,7 +147,7 @@ class Tellers:
             ]
             for name, outcome in zip(mine, await finals(wallet, openings, tick), strict=True):
                 if not isinstance(outcome, Settled) or outcome.opened is None:
-                    raise Trouble(f"the account of {name} was not opened: {outcome}")
+                    raise Trouble(f"could not open an account for {name}: {outcome}")
                 self._accounts[name] = outcome.opened
 
         await asyncio.gather(*(of_bank(bank) for bank in self.banks))
@@ -166,10 +170,12 @@ class Tellers:
         ]
         self.issued = await finals(wallet, signed, tick)
         if not all(isinstance(outcome, Settled) for outcome in self.issued):
-            raise Trouble("the central bank could not issue")
+            raise Trouble("the central bank could not issue the money")
 
     async def play(self, rows: Sequence[Row], rate: int, tick: Tick) -> None:
-        """The day's lines in their order, `rate` of them a second; returns when each has its verified receipt."""
+        """Submit the rows in order at `rate` payments per second, and wait until each has a
+        verified receipt.
+        """
         began = time.monotonic()
         at = 0
         async with asyncio.TaskGroup() as group:
@@ -190,7 +196,7 @@ class Tellers:
             self.day.record(outcome, began)
 
     def _payment(self, row: Row) -> Signed:
-        """The line's signed payment; the same message again is the same bytes again."""
+        """Return the signed payment for a row. A duplicate row returns identical bytes."""
         if row.message not in self._signed:
             wallet = self._wallets[row.payer.split("/")[0]]
             transfer = build.transfer(
@@ -212,7 +218,9 @@ class Tellers:
         return seal(signed_by(transaction, digest, signer), wallet.digester)
 
     async def balances(self, node: str) -> dict[tuple[str, str], int]:
-        """(customer, asset) → minor units, without zeros, as `node` reads them from certified state."""
+        """Return the non-zero balances in `node`'s certified state, in minor units by (customer,
+        asset).
+        """
         found: dict[tuple[str, str], int] = {}
         async with NodeClient.to(self.network, node, "regulator") as reader:
             for name, account in self._accounts.items():
@@ -223,7 +231,9 @@ class Tellers:
         return found
 
     async def balances_in_books(self) -> dict[tuple[str, str], int]:
-        """The same as the books have added them up from every payment, once they know the last one."""
+        """Return the non-zero balances that the books service has computed, after it has indexed
+        the last payment.
+        """
         height = max(wallet.checker.height for wallet in self._wallets.values())
         found: dict[tuple[str, str], int] = {}
         async with NodeClient.to(self.network, BOOKS, "regulator") as reader:
@@ -247,7 +257,9 @@ class Tellers:
 
 
 async def finals(wallet: Wallet, signed: Sequence[Signed], tick: Tick) -> list[FinalOutcome]:
-    """Submit, wait, verify; the final outcomes in order. Raises the first error that stands in the way of one."""
+    """Submit transactions and return their verified final outcomes in order. Raise the first error
+    that prevents an outcome.
+    """
     results: list[FinalOutcome] = []
     for start in range(0, len(signed), CHUNK):
         for outcome in await wallet.submit_many(signed[start : start + CHUNK]):
@@ -263,7 +275,7 @@ def amount(row: Row) -> str:
 
 
 def named(text: str) -> PaymentId:
-    """32 bytes for a name of the file."""
+    """Derive a 32-byte idempotency key from a name in the CSV file."""
     return PaymentId(hashlib.sha256(b"tallystick demo: " + text.encode()).digest())
 
 

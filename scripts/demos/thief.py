@@ -1,7 +1,8 @@
-"""What somebody can read in files that he has copied: a search for what he would like to know.
+"""Searches copied files for known values, to show what a thief could read.
 
-Every needle is looked for as its bytes and as hex text, in the files and in their names. A search that finds nothing says little
-by itself; so the same one is made where all of it must be found.
+Each value is searched for as raw bytes and as hex, in file contents and file names. An empty result
+proves little on its own, so the demo also runs the search on a decrypted copy, where it must find
+everything.
 """
 
 from collections.abc import Iterable
@@ -11,11 +12,11 @@ from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.upkeep.segment_files import open_segment
 
 BYTES_MIN = 6
-"""Shorter needles stand in any few megabytes of noise by chance."""
+"""Shorter values would appear by chance in a few megabytes of random data."""
 
 
 def readable(folder: Path, needles: Iterable[bytes]) -> set[bytes]:
-    """Those that stand in any file of the folder."""
+    """Return the `needles` that occur in any file under `folder`."""
     wanted = {each for each in needles if len(each) >= BYTES_MIN}
     found: set[bytes] = set()
     for path in folder.rglob("*"):
@@ -29,7 +30,7 @@ def readable(folder: Path, needles: Iterable[bytes]) -> set[bytes]:
 
 
 def unseal(backup: Path, key: Path, to: Path) -> None:
-    """The backup's rows in clear, as whoever has its key can read them."""
+    """Decrypt a backup's segments with its key and write the plaintext to the directory `to`."""
     to.mkdir()
     keys = open_keys([f"file:{key}"], Path())
     for path in backup.glob("*.seg"):

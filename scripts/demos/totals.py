@@ -1,6 +1,7 @@
-"""What each place of a back end says that every account has, read past the books where that can be done.
+"""Reads every account's balance from each back-end system, bypassing the books service where
+possible.
 
-Each function returns account in hex → US dollar cents, without zeros.
+Each function returns the non-zero balances in US cents, keyed by hex account id.
 """
 
 import asyncio
@@ -20,11 +21,11 @@ from tallystick.wallet.network_file import NetworkFile
 
 ASSET = "USD"
 COMES_S = 60.0
-"""For events that are still on their way."""
+"""How long to wait for events that are still in transit."""
 
 
 async def in_ledger(network: LocalNetwork, accounts: Iterable[str]) -> dict[str, int]:
-    """The regulator's own node reads its state."""
+    """Return the balances in the state of the regulator's node."""
     found = {}
     async with NodeClient.to(network, OBSERVER, OBSERVER) as reader:
         for account in accounts:
@@ -36,7 +37,7 @@ async def in_ledger(network: LocalNetwork, accounts: Iterable[str]) -> dict[str,
 
 
 def in_postgres(trio: Trio) -> dict[str, int]:
-    """The primary answers in SQL."""
+    """Return the balances in the PostgreSQL primary, read with SQL."""
     primary = next(each for each in trio.servers() if each.name == trio.primary())
     rows = primary.sql("select account, asset, balance_minor from v1_balances", "books")
     found = (line.split("|") for line in rows.splitlines())
@@ -44,7 +45,9 @@ def in_postgres(trio: Trio) -> dict[str, int]:
 
 
 def in_kafka(back_end: BackEnd, expected: dict[str, int]) -> dict[str, int]:
-    """All events that were ever published, added up; read again until the last ones have come."""
+    """Return the balances obtained by summing all Kafka events. Retry until the latest events have
+    arrived.
+    """
     found: dict[str, int] = {}
 
     def complete() -> bool:
@@ -56,14 +59,16 @@ def in_kafka(back_end: BackEnd, expected: dict[str, int]) -> dict[str, int]:
         found.update({account: sum_ for account, sum_ in moved.items() if sum_})
         return found == expected
 
-    wait_until(complete, "Kafka has other totals", COMES_S)
+    wait_until(complete, "the totals in Kafka do not match the ledger", COMES_S)
     return found
 
 
 def in_redis(network: LocalNetwork, accounts: Iterable[str], height: int) -> dict[str, int]:
-    """The books answer for each account, which leaves the answers in Redis; these are read there, with the books' key.
+    """Return the balances cached in Redis, decrypted with the books service's key.
 
-    Books leave nothing in a Redis that was slow a moment ago, so they are asked again for what it lacks."""
+    Each account is first requested from the books service, which fills the cache. The service skips
+    Redis if it was recently slow, so missing accounts are requested again.
+    """
     books = network.folder_of(BOOKS) / "books.toml"
     config = load_config(books)
     genesis = NetworkFile.load(config.network).genesis
@@ -84,7 +89,7 @@ def in_redis(network: LocalNetwork, accounts: Iterable[str], height: int) -> dic
         lacking.difference_update(account.hex() for account in read())
         return not lacking
 
-    wait_until(complete, "Redis lacks some accounts", COMES_S)
+    wait_until(complete, "some accounts are missing from Redis", COMES_S)
     return {
         account.hex(): balance.balance_minor
         for account, (_, balances) in read().items()

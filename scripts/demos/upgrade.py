@@ -1,8 +1,10 @@
-"""The third demo: a network that runs learns something new. Four banks and a regulator begin with the last release and end with this one.
+"""The `upgrade` demo: four banks and a regulator upgrade a running network from the previous
+release to the current one.
 
-Banks pay from the first line to the last. One node after the other gets the new release; then the governor raises the network's level.
-What counts is what the banks were told: every accepted payment must have settled, and the longest time without a settled payment is shown.
-The last release comes from git, so this demo needs a clone with its history.
+The banks send payments throughout. The nodes are upgraded one at a time, and then the governor
+raises the protocol level. Every payment that was reported as accepted must settle, and the demo
+prints the longest gap between settled payments. The previous release is taken from git, so the demo
+requires a clone with full history.
 """
 
 import argparse
@@ -26,7 +28,7 @@ AS_GOVERNOR = ("--as", "central-bank")
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What the compliance officer has written."""
+    """A file of AML limits, as a compliance officer would write it."""
 
     name: str
     text: str
@@ -40,11 +42,11 @@ LIMITS = Limits(
 )
 
 Facts = dict[str, Any]
-"""The closing table for machines."""
+"""The summary that `--json` writes."""
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
+    """Run the upgrade demo. Return 0 if all checks passed."""
     with TemporaryDirectory(prefix="tallystick-release-") as place:
         python = earlier_release(Path(place))
 
@@ -54,14 +56,15 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
             )
 
         setting = Setting(
-            f"from release {EARLIER_VERSION} to {__version__} while banks pay", found=found
+            f"upgrading from {EARLIER_VERSION} to {__version__} while payments continue",
+            found=found,
         )
         return perform(stage, options, setting, tell)
 
 
 def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
-    """Chapters 2 to 4; whether all held, and the closing table."""
-    assert isinstance(network, MixedNetwork)  # `play` made it
+    """Run the chapters after the first. Return whether all checks passed, and the summary."""
+    assert isinstance(network, MixedNetwork)  # created in `play`
     with Load(network) as load:
         story = Story(stage, network, load)
         held = story.replace_nodes() and story.raise_level() and story.change_a_limit()
@@ -69,18 +72,21 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
     facts = story.facts | {"payments": load.settled, "longest_gap_ms": round(1000 * gap_s)}
     facts["state_roots"] = network.wait_same_state(network.running)
     stage.chapter(
-        "Nothing was lost", "Every payment that a bank was told is accepted was looked for again."
+        "Check that no payment was lost",
+        "Every payment that was reported as accepted is looked up again.",
     )
     held &= stage.check(load.settled > 0, f"{load.settled:,} accepted payments, all settled")
     roots = facts["state_roots"]
-    held &= stage.check(len(set(roots.values())) == 1, f"{len(roots)} nodes have one state")
-    stage.table("The upgrade", closing_rows(facts))
+    held &= stage.check(
+        len(set(roots.values())) == 1, f"{len(roots)} nodes have the same state root"
+    )
+    stage.table("Summary", closing_rows(facts))
     return held, facts
 
 
 @dataclass
 class Story:
-    """What happens while the banks pay."""
+    """The steps of the upgrade demo, which run while the banks send payments."""
 
     stage: Stage
     network: MixedNetwork
@@ -89,25 +95,27 @@ class Story:
     began_s: float = field(default_factory=time.monotonic)
 
     def replace_nodes(self) -> bool:
-        """One after the other, the regulator first."""
+        """Upgrade the nodes one at a time, starting with the regulator's."""
         self.stage.chapter(
-            "One node after the other gets the new release",
-            "Stop it, install, start it, wait until it is ready. Meanwhile the others settle, of whichever release they are.",
+            "Upgrade the nodes one at a time",
+            "Stop a node, install the release, restart it and wait until it is ready. The "
+            "other nodes keep settling payments, whichever release they run.",
         )
         for name in (OBSERVER, *self.network.members):
             began = time.monotonic()
             away_s = self.network.replace(name, TODAY, READY_S)
             gap_s = self.load.longest_gap_s(began)
             self.stage.good(
-                f"{name:10} {EARLIER_VERSION} → {__version__}, away for {away_s:.1f} s; the longest time without a settled"
-                f" payment was {1000 * gap_s:,.0f} ms"
+                f"{name:10} {EARLIER_VERSION} → {__version__}, down for {away_s:.1f} s; "
+                f"longest gap between payments {1000 * gap_s:,.0f} ms"
             )
         return True
 
     def raise_level(self) -> bool:
         self.stage.chapter(
-            "The level is raised",
-            "All nodes know more now. The rules change for all of them in one block, when the central bank says so.",
+            "Raise the protocol level",
+            "All nodes now support the new rules. The central bank activates them, and every "
+            "node switches at the same block.",
         )
         terminal = Terminal(self.stage, self.network.folder)
         terminal.run("network", "level", "show", "--token-file", "tokens/regulator.jwt")
@@ -115,13 +123,18 @@ class Story:
         if code == 0:
             self.network.wait_level(2)
         self.facts["level"] = 2 if code == 0 else 1
-        return self.stage.check(code == 0, "the network is at level 2, and settles on")
+        return self.stage.check(
+            code == 0, "the network is at protocol level 2 and still settling payments"
+        )
 
     def change_a_limit(self) -> bool:
-        """First on the past: the regulator's ledger stands still for it. Then for good."""
+        """Test a new limit against past payments, with the regulator's node stopped for the replay,
+        and then apply it.
+        """
         self.stage.chapter(
-            "A limit is changed",
-            "A compliance officer tries it on everything that was paid so far, reads what would change, and signs.",
+            "Change an AML limit",
+            "A compliance officer tests the limit against all past payments, reviews the "
+            "effect, and signs the change.",
         )
         (self.network.folder / LIMITS.name).write_text(LIMITS.text)
         terminal = Terminal(self.stage, self.network.folder)
@@ -134,16 +147,16 @@ class Story:
         _, said = terminal.run("record", "show", "rules", *AS_GOVERNOR, last=6)
         self.network.wait_ready(OBSERVER, READY_S)
         self.facts["limit"] = LIMITS.shown if LIMITS.shown in said else "not changed"
-        held = self.stage.check(tried == 0, "the new limit was tried on the past")
-        return self.stage.check(changed == 0 and LIMITS.shown in said, "it holds for everybody now") and held  # fmt: skip
+        held = self.stage.check(tried == 0, "the new limit was tested against past payments")
+        return self.stage.check(changed == 0 and LIMITS.shown in said, "the new limit is now in force on the whole network") and held  # fmt: skip
 
 
 def closing_rows(facts: Facts) -> list[tuple[str, str]]:
     return [
-        ("payments settled meanwhile", f"{facts['payments']:,}"),
-        ("longest time without one", f"{facts['longest_gap_ms']:,} ms"),
+        ("payments settled during the upgrade", f"{facts['payments']:,}"),
+        ("longest gap between payments", f"{facts['longest_gap_ms']:,} ms"),
         ("level", str(facts["level"])),
-        ("limit of one payment, tier 3", facts["limit"]),
+        ("per-payment limit, tier 3", facts["limit"]),
         *(
             (f"state root of {name}", f"{root[:24]}…")
             for name, root in facts["state_roots"].items()

@@ -1,7 +1,9 @@
-"""The demo of payments that wait: a running network learns them while banks pay, then a bank's compliance office has a morning's work.
+"""The `waiting` demo: held payments are enabled on a running network, and a bank's compliance team
+reviews them.
 
-A customer pays more than her limit, three times: two people let one payment go, one person refuses another, and one
-lapses since nobody decides. Then she asks why, and how much she may still send.
+A customer sends three payments above her limit. Two reviewers release the first, one reviewer
+denies the second, and the third expires without a decision. She then looks up the reason and how
+much she can still send.
 """
 
 import argparse
@@ -22,7 +24,7 @@ from localnet.network import BOOKS, LocalNetwork, Trouble, tallystick
 GOVERNOR = ("--as", "central-bank")
 BANK = ("--as", "bank-a")
 WINDOW_S = 5
-"""Deadlines are looked through in steps of this length, so that a payment lapses in front of you."""
+"""The length of an expiry window. It is short so that a payment expires during the demo."""
 LAPSES_S = 10
 SECONDS_MAX = 60.0
 
@@ -35,13 +37,16 @@ in_24_hours = "5,000.00"
 people_decide = "50,000.00"
 """
 
+LABELS = {"let go": "released", "refused": "denied", "lapsed": "not reviewed"}
+"""Labels for the printed summary, where they differ from the keys of the `--json` output."""
+
 Facts = dict[str, Any]
 
 
 def play(stage: Stage, options: argparse.Namespace) -> int:
-    """The whole demo; 0 if everything held."""
+    """Run the held payments demo. Return 0 if all checks passed."""
     setting = Setting(
-        "a rule asks a person, and the payment waits",
+        "holding payments for manual review",
         books=True,
         window_s=WINDOW_S,
         level=2,
@@ -51,7 +56,7 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
 
 def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
-    """Chapters 2 to 5; whether all held, and the closing table."""
+    """Run chapters 2 to 5. Return whether all checks passed, and the summary."""
     story = Story(stage, network)
     with Load(network) as load:
         held = story.raise_level() and story.open_accounts()
@@ -59,39 +64,48 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
     facts = story.facts | {"payments": load.settled}
     nodes = [name for name in network.running if name != BOOKS]
     facts["state_roots"] = network.wait_same_state(nodes)
-    stage.table("How they ended", [(name, str(end)) for name, end in story.facts.items()])
+    stage.table(
+        "Outcomes", [(LABELS.get(name, name), str(end)) for name, end in story.facts.items()]
+    )
     return held, facts
 
 
 @dataclass
 class Story:
-    """What happens at bank-a."""
+    """The steps of the held payments demo at bank-a, and the state that they share."""
 
     stage: Stage
     network: LocalNetwork
     facts: Facts = field(default_factory=dict)
     accounts: dict[str, str] = field(default_factory=dict)
-    """Alice, and the desk that decides beside the bank's own account."""
+    """The accounts of Alice and of the compliance desk, which reviews alongside the bank's root
+    account.
+    """
     waiting: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """By what becomes of it: the payment's names."""
+    """The identifiers of each held payment, keyed by its intended outcome."""
 
     def __post_init__(self) -> None:
         self.terminal = Terminal(self.stage, self.network.folder)
 
     def raise_level(self) -> bool:
         self.stage.chapter(
-            "The network learns to wait",
-            "Four banks pay without end. The central bank raises the level, and says up to which amount people decide.",
+            "Enable held payments",
+            "While four banks send payments, the central bank raises the protocol level and "
+            "sets the maximum amount that reviewers may approve.",
         )
         code, _ = self.terminal.run("network", "level", "raise", "3", *GOVERNOR, last=2)
         if code == 0:
             self.network.wait_level(3)
         (self.network.folder / "people.toml").write_text(LIMITS)
         changed, _ = self.terminal.run("change", "people.toml", "--yes", *GOVERNOR, last=4)
-        return self.stage.check(code == changed == 0, "the network is at level 3, and settles on")
+        return self.stage.check(
+            code == changed == 0, "the network is at protocol level 3 and still settling payments"
+        )
 
     def open_accounts(self) -> bool:
-        """Alice's, and one for the compliance desk, which decides from now on beside the bank itself."""
+        """Open accounts for Alice and the compliance desk, and appoint the desk as a reviewer
+        alongside the bank.
+        """
         for name in ("alice", "desk"):
             made = self.json(
                 "keys", "new", f"{name}.json", "--fast", "--password-file", self.password(name)
@@ -103,13 +117,14 @@ class Story:
             "waiting", "appoint", self.accounts["desk"], "--two-above", "USD=5000.00", *BANK
         )
         return self.stage.check(
-            named["outcome"] == "settled", "above 5,000.00 USD two people must agree"
+            named["outcome"] == "settled", "payments above 5,000.00 USD require dual approval"
         )
 
     def wait(self) -> bool:
         self.stage.chapter(
-            "Three payments are above Alice's limit",
-            "Without --may-wait the ledger refuses them. With it her money is set aside, and somebody looks.",
+            "Send three payments above Alice's limit",
+            "Without --may-wait, such a payment is rejected. With it, the funds are reserved "
+            "and the payment is held for review.",
         )
         shop = self.root("bank-b")
         refused = self.json("pay", shop, "8000.00", "USD", *self.by("alice"))
@@ -122,12 +137,14 @@ class Story:
             self.waiting[name] = self.json(*words)
         states = {each["outcome"] for each in self.waiting.values()}
         held = refused["outcome"] == "rejected" and states == {"interim"}
-        return self.stage.check(held, "all three wait, and nobody has the money")
+        return self.stage.check(
+            held, "all three payments are held, and the payee has received nothing"
+        )
 
     def decide(self) -> bool:
         self.stage.chapter(
-            "The compliance office decides",
-            "It sees why each waits, until when, and what Alice usually does.",
+            "Review the held payments",
+            "Reviewers see why each payment is held, when it expires, and Alice's usual activity.",
         )
         self.terminal.run("waiting", "list", *BANK)
         two, one = (self.waiting[name]["digest"] for name in ("let go", "refused"))
@@ -136,33 +153,36 @@ class Story:
         second, _ = self.terminal.run("waiting", "let-go", two, *BANK, last=1)
         denied, _ = self.terminal.run("waiting", "deny", one, *BANK)
         self.facts |= {name: self.state(name) for name in ("let go", "refused")}
-        held = self.stage.check(first == 0 and still == "interim", "one person was not enough")
-        held &= self.stage.check(second == 0 and self.facts["let go"] == "settled", "a second person let it go")  # fmt: skip
-        return self.stage.check(denied == 0 and self.facts["refused"] == "rejected", "one was refused") and held  # fmt: skip
+        held = self.stage.check(first == 0 and still == "interim", "one approval was not enough")
+        held &= self.stage.check(second == 0 and self.facts["let go"] == "settled", "the second approval released the payment")  # fmt: skip
+        return self.stage.check(denied == 0 and self.facts["refused"] == "rejected", "the second payment was denied") and held  # fmt: skip
 
     def lapse(self) -> bool:
         ends_s = time.monotonic() + SECONDS_MAX
         while (state := self.state("lapsed")) == "interim" and time.monotonic() < ends_s:
             time.sleep(0.5)
         self.facts["lapsed"] = state
-        return self.stage.check(state == "expired", "nobody decided about the third: its money is free again")  # fmt: skip
+        return self.stage.check(state == "expired", "the third payment expired without a decision, and its funds are available again")  # fmt: skip
 
     def explain(self) -> bool:
         self.stage.chapter(
-            "Why, and how much may I still send?",
-            "Alice asks her wallet, and her bank's page about the refused payment.",
+            "Look up the reason and the remaining limit",
+            "Alice checks her limits in her wallet, and opens the denied payment on her "
+            "bank's web page.",
         )
         self.terminal.run("account", "limits", *self.by("alice"))
         said = self.page(self.waiting["refused"])
         for sentence in said:
             self.stage.tell(sentence)
         told = any("in the next payment" in sentence for sentence in said)
-        return self.stage.check(told, "the page says why, and what may still leave")
+        return self.stage.check(told, "the page shows the reason and how much she can still send")
 
-    # -- how it is done ------------------------------------------------------------------------------------------------
+    # -- helpers --
 
     def json(self, *words: str) -> Facts:
-        """What a command says to machines; people see it as they would type it."""
+        """Print a command as a user would type it, run it with `--json`, and return the parsed
+        output.
+        """
         self.stage.command(f"tallystick {shlex.join(words)}")
         found = self.ask(*words)
         why = f": {found['detail']}" if "detail" in found else ""
@@ -170,7 +190,9 @@ class Story:
         return found
 
     def ask(self, *words: str) -> Facts:
-        """The same unseen. `Trouble` if it says nothing for machines."""
+        """Run a command silently and return its JSON output. Raise `Trouble` if it reports an error
+        or prints no JSON.
+        """
         run = subprocess.run(
             tallystick(*words, "--json"),
             cwd=self.network.folder,
@@ -187,13 +209,13 @@ class Story:
         return found
 
     def state(self, name: str) -> str:
-        """What became of one of the payments so far, by its receipt."""
+        """Return the current outcome of a held payment, according to its receipt."""
         names = self.waiting[name]
         outcome: str = self.ask("receipt", "show", names["account"], names["id"], *BANK)["outcome"]
         return outcome
 
     def by(self, name: str) -> tuple[str, ...]:
-        """How a customer of bank-a signs."""
+        """Return the CLI options with which a customer of bank-a signs."""
         return (
             "--keystore", f"{name}.json", "--password-file", self.password(name),
             "--account", self.accounts[name], "--token-file", "tokens/bank-a.jwt",
@@ -212,7 +234,7 @@ class Story:
         return found
 
     def page(self, payment: Facts) -> list[str]:
-        """The sentences of a payment's page that answer a question."""
+        """Return the paragraphs of the explanation on a payment's web page."""
         browser = Browser(self.network, "bank-a")
         browser.wait_for_books()
         place = browser.document(f"/v1/payments/{payment['account']}/{payment['id']}")["place"]

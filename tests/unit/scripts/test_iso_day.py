@@ -20,7 +20,7 @@ def test_others_read_a_day_of_messages_and_find_a_fault(schemas: Path) -> None:
     for wrong in (text.replace("<ChrgBr>", "<X/><ChrgBr>", 1), text.replace(">SHAR<", ">HALF<", 1)):
         [fault] = reader.faults(wrong.encode())
         assert fault.startswith("pacs.008.001.08: ")
-    assert reader.faults(b"<Messages/>") == ["there is no message"]
+    assert reader.faults(b"<Messages/>") == ["the file contains no ISO 20022 message"]
 
 
 def test_a_day_is_the_same_each_time() -> None:
