@@ -1,8 +1,8 @@
-"""The node's commands in `tallystick`: the groups `node`, `observer`, `network`, `ledger`, `books`, `relay`, `fraud` and `rules`, and some
-single commands.
+"""The operator commands of `tallystick`: the groups `node`, `observer`, `network`, `ledger`,
+`books`, `relay`, `fraud` and `rules`, and several standalone commands.
 
-Exit codes: 0 done; 1 not possible, and the message says what to do; 2 the command line is wrong; 70 the node halted,
-and its diagnosis must be read before it is started again.
+Exit codes: 0 success; 1 failure, with a message that says what to do; 2 invalid command line; 70
+the node halted, and the operator must read its diagnosis before restarting it.
 """
 
 from tallystick.node.cli.alarms import write_alarms

@@ -1,4 +1,6 @@
-"""`tallystick network alarms`: the files by which Prometheus and Alertmanager watch a network."""
+"""The `tallystick network alarms` command, which generates Prometheus and Alertmanager
+configuration for a network.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -13,50 +15,57 @@ from tallystick.node.cli.output import fail, say, words_of
 
 def write_alarms(
     network: Annotated[
-        Path, typer.Argument(metavar="DIR", help="The network's folder, or its network.json.")
+        Path, typer.Argument(metavar="DIR", help="The network's directory, or its network.json.")
     ],
     out: Annotated[
-        Path | None, typer.Option("--out", "-o", help="Folder to write (default: DIR/alarms).")
+        Path | None, typer.Option("--out", "-o", help="Output directory (default: DIR/alarms).")
     ] = None,
     token: Annotated[
         Path | None,
         typer.Option(
             "--token-file",
-            help="A token that may read metrics (default: DIR/tokens/prometheus.jwt, if it is there).",
+            help="File with a token for reading metrics (default: DIR/tokens/prometheus.jwt, if it "
+            "exists).",
         ),
     ] = None,
     only: Annotated[
         list[str] | None,
-        typer.Option("--only", help="Watch this node alone, by its name. May be repeated."),
+        typer.Option("--only", help="Monitor only the node with this name. Can be repeated."),
     ] = None,
     relay: Annotated[
         list[str] | None,
-        typer.Option(help="HOST:PORT that a relay.toml names under listen. May be repeated."),
+        typer.Option(
+            help="HOST:PORT of a relay to monitor (`listen` in relay.toml). Can be repeated."
+        ),
     ] = None,
     fraud: Annotated[
         list[str] | None,
-        typer.Option(help="HOST:PORT that a fraud.toml names under listen. May be repeated."),
+        typer.Option(
+            help="HOST:PORT of a fraud service to monitor (`listen` in fraud.toml). Can be repeated."
+        ),
     ] = None,
     web3: Annotated[
         list[str] | None,
-        typer.Option(help="HOST:PORT of a web3 server, beside the books. May be repeated."),
+        typer.Option(help="HOST:PORT of a web3 server to monitor. Can be repeated."),
     ] = None,
     hub: Annotated[
         list[str] | None,
-        typer.Option(help="HOST:PORT that an iso.toml names under listen. May be repeated."),
+        typer.Option(
+            help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be repeated."
+        ),
     ] = None,
     webhook: Annotated[
-        str, typer.Option(help="Where Alertmanager posts alarms (default: nowhere yet).")
+        str, typer.Option(help="URL to which Alertmanager posts alerts (default: none).")
     ] = "",
     alertmanager: Annotated[
-        str, typer.Option(help="HOST:PORT at which Prometheus finds Alertmanager.")
+        str, typer.Option(help="HOST:PORT of Alertmanager.")
     ] = "127.0.0.1:9093",
-    manual: Annotated[
-        str, typer.Option(help="Address at which your people read the manual of alarms.")
-    ] = MANUAL,
+    manual: Annotated[str, typer.Option(help="URL of the runbook that alerts link to.")] = MANUAL,
     as_json: Json = False,
 ) -> None:
-    """Write prometheus.yml, rules.yml and alertmanager.yml for the nodes and books of a network. An alertmanager.yml that is there stays."""
+    """Generate prometheus.yml, rules.yml and alertmanager.yml to monitor a network's nodes and
+    books services. An existing alertmanager.yml is kept.
+    """
     from tallystick.node.alarms.writing import Wishes, token_beside
     from tallystick.node.alarms.writing import write_alarms as write
 
@@ -82,9 +91,9 @@ def write_alarms(
     say(
         as_json,
         document,
-        f"{target} watches {', '.join(names)}. Next:",
-        f"  say in {target}/alertmanager.yml who is called",
+        f"Wrote {target} to monitor {', '.join(names)}. Next steps:",
+        f"  configure the alert receivers in {target}/alertmanager.yml",
         f"  prometheus --config.file={target}/prometheus.yml --web.listen-address=127.0.0.1:9090",
         f"  prometheus-alertmanager --config.file={target}/alertmanager.yml --web.listen-address={alertmanager} --cluster.listen-address=",
-        f"{manual} says how to run them as services, and what each alarm means",
+        f"See {manual} for how to run them as services and what each alert means",
     )

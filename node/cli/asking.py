@@ -1,4 +1,4 @@
-"""Sends one request to the running node of a configuration."""
+"""Helpers for commands that send a request to the running node described by a node.toml."""
 
 import asyncio
 import json
@@ -15,14 +15,16 @@ STATUS_SECONDS_MAX = 5.0
 
 
 def token_in(path: Path, as_json: bool) -> str:
-    """Return the token in a file, or a new one if the file is TOML and names an app at its issuer. Leaves with an error if there is none."""
+    """Read a token from a file. If the file is TOML, use its client credentials to obtain a token
+    from the identity provider. Exit with an error on failure.
+    """
     if path.suffix == ".toml":
         return _token_of_app(path, as_json)
     try:
         return path.read_text("utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or "it is not text"
-        fail(as_json, f"the token file {path} cannot be read: {why}")
+        why = getattr(error, "strerror", None) or "not a text file"
+        fail(as_json, f"cannot read token file {path}: {why}")
 
 
 def _token_of_app(path: Path, as_json: bool) -> str:
@@ -36,19 +38,21 @@ def _token_of_app(path: Path, as_json: bool) -> str:
 
 
 def refused(settings: NodeConfig, found: Mapping[str, object], as_json: bool) -> NoReturn:
-    """Leave with the reason for which the node refused, and with advice where to get a suitable token."""
+    """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
     sentences = [f"{settings.name} refused: {found.get('code')}: {found.get('detail')}"]
     if found.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
         sentences.append(
-            "give --token a token with that scope: the bank's issuer signs it; in a network made by "
-            "`tallystick network init` see tokens/, or `tallystick network token`"
+            "pass a token with the required scope to --token. Your bank's identity provider "
+            "issues tokens; in a network created by `tallystick network init`, see tokens/ or "
+            "run `tallystick network token`"
         )
     fail(as_json, *sentences)
 
 
 def pinned(certificate: Path) -> ssl.SSLContext:
-    """Return a TLS context that trusts only the holder of this certificate's key. Its dates are not checked, as
-    between nodes."""
+    """Return a TLS context that trusts only this certificate. As between nodes, its validity dates
+    are not checked.
+    """
     from tallystick.network.transport.tls import NO_CHECK_TIME
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -62,9 +66,11 @@ def pinned(certificate: Path) -> ssl.SSLContext:
 def ask_node(
     settings: NodeConfig, path: str, token: str | None, method: str = "GET"
 ) -> dict[str, object]:
-    """Send one request to this node and return its JSON answer. Only the node's own certificate is trusted. Raises `OSError` without an
-    answer in HTTP, `ValueError` for one that is no JSON object."""
-    import http.client  # some twenty modules, which `--help` does not need
+    """Send a request to the configured node, trusting only its own certificate, and return the JSON
+    response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
+    object.
+    """
+    import http.client  # loads about twenty modules that `--help` does not need
 
     context = pinned(settings.tls_certificate)
     connection = http.client.HTTPSConnection(
@@ -79,5 +85,5 @@ def ask_node(
     finally:
         connection.close()
     if not isinstance(document, dict):
-        raise ValueError("the answer is not a JSON object")
+        raise ValueError("the response is not a JSON object")
     return document

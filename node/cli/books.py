@@ -21,20 +21,21 @@ _ERASURE_LOGS_LOST = (
 )
 
 books_app = typer.Typer(
-    no_args_is_help=True, help="Run the books: history, statements, streams and pages."
+    no_args_is_help=True,
+    help="Run the books service (the indexer): history, statements, streams and web pages.",
 )
 
 
 def books_need() -> str:
-    """What to tell whoever lacks the books' packages."""
+    """Return installation instructions for the books service's optional dependencies."""
     return f"""\
-This needs the books' database library, which is not installed:
+This command requires the books service's database library. Install it with:
     {pip_install("books")}\
 """
 
 
-Config = Annotated[Path, typer.Option("--config", help="The books' books.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @books_app.callback()
@@ -52,12 +53,15 @@ def run(
     follow: Annotated[
         bool,
         typer.Option(
-            help="Follow blocks as well; without it, only answer from a database that others fill."
+            help="Also index new blocks. With --no-follow, only serve a database that another "
+            "process updates."
         ),
     ] = True,
     as_json: Json = False,
 ) -> None:
-    """Follow certified blocks and answer people and apps until SIGTERM. Logs are JSON lines on standard error."""
+    """Index certified blocks and serve the API and web pages until SIGTERM. Logs JSON lines to
+    standard error.
+    """
     from tallystick.node.books.config import load_config
     from tallystick.node.books.running import run_books
 
@@ -78,11 +82,16 @@ def follow(
     config: Config,
     with_input: Annotated[
         bool,
-        typer.Option("--with-input", help="End when standard input does: its parent has gone."),
+        typer.Option(
+            "--with-input",
+            help="Exit when standard input closes, which means that the parent process has exited.",
+        ),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Follow certified blocks alone, for readers that run elsewhere. `run` does it as well."""
+    """Index certified blocks without serving requests, for API servers that run elsewhere. `run`
+    includes this.
+    """
     from tallystick.node.books.config import load_config
     from tallystick.node.books.running import run_follower
 
@@ -95,9 +104,10 @@ def follow(
 
 @books_app.command("rebuild")
 def rebuild(config: Config, as_json: Json = False) -> None:
-    """Build new tables from the records that the books have kept, beside the old ones, and switch to them at the end.
+    """Rebuild the tables from the stored block records, and switch to the new tables when they are
+    complete.
 
-    The books may run meanwhile. What people have added stays: references, webhooks, notes.
+    The books service can keep running. User data such as references, webhooks and notes is kept.
     """
     from tallystick.node.books.config import load_config
     from tallystick.node.books.running import run_rebuild
@@ -114,16 +124,18 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
     document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
-    say(as_json, document, f"the tables are new up to block {heights[-1]:,}, after {seconds:.1f} s")
+    say(as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s")
 
 
 @books_app.command("backup")
 def backup(
     config: Config,
-    to: Annotated[Path, typer.Option("--to", help="The folder in which to create the backup.")],
+    to: Annotated[Path, typer.Option("--to", help="Directory in which to create the backup.")],
     keys_to: Annotated[
         Path | None,
-        typer.Option("--keys-to", help="A separate folder for the keys, which expire sooner."),
+        typer.Option(
+            "--keys-to", help="Separate directory for the keys, which must be deleted sooner."
+        ),
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -142,7 +154,10 @@ def backup(
     if made.keys_file is not None:
         lines += [
             f"Keys: {made.keys_file}",
-            "Delete the key file within 30 days: it opens the data of people erased after today.",
+            (
+                "Delete the key file within 30 days: it can decrypt the data of people who are "
+                "erased after today."
+            ),
         ]
     keys = None if made.keys_file is None else str(made.keys_file)
     say(as_json, {"backup": str(made.folder), "keys": keys}, *lines)
@@ -150,15 +165,20 @@ def backup(
 
 @books_app.command("restore")
 def restore(
-    folder: Annotated[Path, typer.Argument(metavar="BACKUP", help="A folder made by `backup`.")],
+    folder: Annotated[
+        Path, typer.Argument(metavar="BACKUP", help="A directory created by `backup`.")
+    ],
     config: Config,
     keys: Annotated[
         Path | None,
-        typer.Option("--keys", help="The backup's key file if it has moved, or any later one."),
+        typer.Option(
+            "--keys",
+            help="Path to the backup's key file if it has moved, or to any later key file.",
+        ),
     ] = None,
     certificates: Annotated[
         list[Path] | None,
-        typer.Option("--certificate", help="Also repeat the erasure of this certificate."),
+        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
     ] = None,
     keys_only: Annotated[
         bool, typer.Option("--keys-only", help="Restore lost keys and keep the current store.")
@@ -190,14 +210,17 @@ def restore(
         warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
         if done.repaired.remaining:
             raise CommandError(
-                "REPAIR_INCOMPLETE", "the backup is restored", *done.repaired.remaining, *warnings
+                "REPAIR_INCOMPLETE", "the backup was restored", *done.repaired.remaining, *warnings
             )
     lines = [
         f"Restored the backup of {created_at}.",
         f"Records deleted again because of later erasures: {done.repaired.records:,}.",
     ]
     if done.previous_store is not None:
-        lines.append(f"The previous store is {done.previous_store}. Delete it when all is well.")
+        lines.append(
+            f"The previous store was moved to {done.previous_store}. Delete it after checking the "
+            "restore."
+        )
     lines += warnings
     document: dict[str, object] = {
         "created_at": created_at,
@@ -212,16 +235,21 @@ def restore(
 def prove(
     config: Config,
     account: Annotated[
-        str, typer.Argument(help="40 hex digits; without one, the proofs that somebody waits for.")
+        str,
+        typer.Argument(
+            help="Account id, as 40 hex digits. If omitted, generate all requested proofs that are "
+            "pending."
+        ),
     ] = "",
     period: Annotated[
-        str, typer.Option("--period", help="A year, month or day that is over: 2026-11.")
+        str, typer.Option("--period", help="A completed year, month or day, such as 2026-11.")
     ] = "",
     as_json: Json = False,
 ) -> None:
-    """Make proofs of accounts as they were, for statements that prove themselves: by executing the books' blocks again.
+    """Generate proofs of past account balances for verifiable statements, by re-executing the
+    stored blocks.
 
-    `run` does it as well, when somebody asks for such a statement.
+    `run` also does this when a user requests a verifiable statement.
     """
     from tallystick.network.proofs.payment import parse_account
     from tallystick.node.books.config import load_config
@@ -232,7 +260,7 @@ def prove(
             typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
 
     if bool(account) != bool(period):
-        raise typer.BadParameter("name an account and a --period, or neither")
+        raise typer.BadParameter("specify both an account and --period, or neither")
     try:
         named = parse_account(account) if account else b""
         made = run_proving(load_config(config), config, named, period, progress)
@@ -240,33 +268,45 @@ def prove(
         fail(as_json, words_of(error))
     except Refused as refused:
         fail(as_json, refused.detail)
-    sentence = f"{made:,} proofs were made"
+    sentence = f"generated {made:,} proofs"
     say(as_json, {"proofs": made}, sentence)
 
 
 @books_app.command("init")
 def init(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="The books' own, new folder.")],
+    folder: Annotated[
+        Path, typer.Argument(metavar="DIR", help="New directory for the books service.")
+    ],
     network: Annotated[
-        Path, typer.Option("--network", help="network.json of the network, or its folder.")
+        Path, typer.Option("--network", help="Path to network.json, or its directory.")
     ],
     token: Annotated[
-        Path, typer.Option("--token-file", help="A token of scope read:all, to read blocks with.")
+        Path,
+        typer.Option(
+            "--token-file",
+            help="File with a token that has the read:all scope, used to fetch blocks.",
+        ),
     ],
     jwks: Annotated[
-        Path, typer.Option("--jwks", help="The token issuer's public keys, as the nodes have them.")
+        Path,
+        typer.Option(
+            "--jwks",
+            help="JWKS file with the identity provider's public keys, as configured on the nodes.",
+        ),
     ],
-    port: Annotated[int, typer.Option(min=1, max=65_535, help="Where the books listen.")] = 7690,
-    host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7690,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     as_json: Json = False,
 ) -> None:
-    """Make a folder for the books of a network that exists: their TLS key and books.toml. Shows what network.json gets."""
+    """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
+    the entry to add to network.json.
+    """
     from tallystick.node.books.founding import BooksPlan, found_books
 
     if network.is_dir():
         network = network / "network.json"
     if absent := [str(path) for path in (network, token, jwks) if not path.is_file()]:
-        fail(as_json, f"{absent[0]}: there is no such file")
+        fail(as_json, f"{absent[0]}: no such file")
     if not is_unused(folder):
         fail(as_json, f"{folder} is not empty")
     _check_files(network, token, jwks, as_json)
@@ -279,13 +319,15 @@ def init(
         as_json,
         {"folder": str(folder), "books": [entry]},
         f"{folder} is ready: tallystick books run --config {folder}/books.toml",
-        f"Wallets find the books once this stands in {network}:",
+        f"Add this to {network} so that wallets can find the books service:",
         shown,
     )
 
 
 def _check_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
-    """Leave with a sentence if a file is not what it was named for: the books would say so only when they run."""
+    """Exit with an error if an input file is invalid. The books service would otherwise report it
+    only at startup.
+    """
     from joserfc.errors import JoseError
 
     from tallystick.node.api.key_sets import load_jwks
@@ -300,9 +342,9 @@ def _check_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
     try:
         keys = load_jwks(jwks.read_bytes())
     except (ValueError, JoseError) as error:
-        fail(as_json, f"{jwks} does not hold the issuer's public keys: {error}")
+        fail(as_json, f"{jwks} is not a valid set of identity provider public keys: {error}")
     try:
         verified_payload(token.read_text("utf-8").strip(), keys)
     except (Refused, UnicodeDecodeError) as error:
-        why = error.detail if isinstance(error, Refused) else "it is not text"
-        fail(as_json, f"{token} is no token of the issuer in {jwks}: {why}")
+        why = error.detail if isinstance(error, Refused) else "not a text file"
+        fail(as_json, f"the token in {token} cannot be verified with the keys in {jwks}: {why}")

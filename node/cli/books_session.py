@@ -1,4 +1,4 @@
-"""Opens the store and its keys for a command, and reports the command's errors."""
+"""Opens the books database and its key database for a command, and reports the command's errors."""
 
 import asyncio
 import json
@@ -44,7 +44,9 @@ def reporting_errors(as_json: bool) -> Iterator[None]:
 
 
 def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> NoReturn:
-    """With `as_json`, print the wallet commands' error document; standard error keeps its list."""
+    """Print the error to standard error and exit. With `as_json`, also print an error document to
+    standard output, in the format of the wallet commands.
+    """
     if as_json:
         error = {"code": code, "sentence": "; ".join(messages), "hint": hint}
         show(json.dumps({"error": error}, indent=2))
@@ -54,7 +56,9 @@ def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> 
 def run_with_books(
     config: Path, as_json: bool, work: "Callable[[Books, BooksConfig], Awaitable[T]]"
 ) -> T:
-    """Run `work` on the books that `config` describes, after any pending migration."""
+    """Open the books database configured in `config`, apply pending migrations, and run `work` on
+    it.
+    """
     from sqlalchemy import inspect
 
     from tallystick.node.books.config import database_url, load_config

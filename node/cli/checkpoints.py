@@ -1,4 +1,6 @@
-"""`tallystick checkpoint show`: a running node's newest checkpoint, or the one at a height, as a file that verifies."""
+"""The `tallystick checkpoint show` command, which fetches a verifiable checkpoint from a running
+node.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -13,15 +15,19 @@ from tallystick.node.cli.output import fail, say, show, words_of
 
 def show_checkpoint(
     config: Config,
-    token: Annotated[Path, typer.Option(help="A token file with any scope.")],
-    height: Annotated[int | None, typer.Option(min=0, help="By default the newest.")] = None,
+    token: Annotated[Path, typer.Option(help="File with an access token of any scope.")],
+    height: Annotated[
+        int | None, typer.Option(min=0, help="Block height (default: the latest checkpoint).")
+    ] = None,
     note: Annotated[
-        bool, typer.Option("--note", help="As a signed note, which witnesses cosign.")
+        bool, typer.Option("--note", help="Output a signed note, which log witnesses can cosign.")
     ] = False,
-    out: Annotated[Path | None, typer.Option("--out", "-o", help="Keep it in this file.")] = None,
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", help="Write the checkpoint to this file.")
+    ] = None,
     as_json: Json = False,
 ) -> None:
-    """Fetch a checkpoint. What it says is proven by `tallystick checkpoint verify`."""
+    """Fetch a checkpoint from a running node. Verify it with `tallystick checkpoint verify`."""
     from tallystick.node.cli.node_client import NodeClient
 
     settings = settings_of(config, as_json)
@@ -43,4 +49,4 @@ def show_checkpoint(
     if out is None:
         show(found.decode().removesuffix("\n"))
     else:
-        say(as_json, {"file": str(out)}, f"kept in {out}")
+        say(as_json, {"file": str(out)}, f"saved to {out}")

@@ -1,4 +1,4 @@
-"""The commands `tallystick fraud …`: models that say how odd a payment is, and who may let them count."""
+"""The `tallystick fraud` commands, which train, evaluate, approve and run fraud models."""
 
 import json
 import time
@@ -24,29 +24,34 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 fraud_app = typer.Typer(
-    no_args_is_help=True, help="Train, judge and approve models that notice odd payments."
+    no_args_is_help=True,
+    help="Score payments for fraud, and train, evaluate and approve the models.",
 )
 
 
 def fraud_needs() -> str:
-    """What to tell whoever lacks the models' libraries."""
+    """Return installation instructions for the fraud service's optional dependencies."""
     return f"""\
-This needs the libraries of the models, which are not installed:
+This command requires the fraud model libraries. Install them with:
     {pip_install("books", "fraud")}\
 """
 
 
-Config = Annotated[Path, typer.Option("--config", help="The file fraud.toml.")]
-As = Annotated[str, typer.Option("--as", help="Your name in fraud.toml.")]
-Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Your key's file.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
+As = Annotated[str, typer.Option("--as", help="Your name, as listed under `people` in fraud.toml.")]
+Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Path to your keystore file.")]
 PasswordFile = Annotated[
     Path | None,
-    typer.Option("--password-file", help="Asked for on the terminal if absent."),
+    typer.Option(
+        "--password-file", help="File with the keystore password. If omitted, you are prompted."
+    ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
-Model = Annotated[str, typer.Argument(help="The model's name, or its first letters.")]
-Days = Annotated[int, typer.Option(min=8, max=365, help="Length of a practice town's life.")]
-People = Annotated[int, typer.Option(min=100, max=20_000, help="Customers of a practice town.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Model = Annotated[str, typer.Argument(help="The model's name, or a unique prefix of it.")]
+Days = Annotated[int, typer.Option(min=8, max=365, help="Days of synthetic payments per town.")]
+People = Annotated[
+    int, typer.Option(min=100, max=20_000, help="Number of customers per synthetic town.")
+]
 
 HERE = Path("fraud.toml")
 
@@ -77,14 +82,16 @@ def _load_lightgbm() -> None:
 
 @fraud_app.command("run")
 def run(config: Config = HERE, as_json: Json = False) -> None:
-    """Score payments until SIGTERM, and answer nodes that ask. Logs are JSON lines on standard error."""
+    """Score payments and serve score requests from nodes until SIGTERM. Logs JSON lines to standard
+    error.
+    """
     from tallystick.node.fraud.running import run_fraud
 
     def ready(address: str) -> None:
         say(
             as_json,
             {"name": "fraud", "address": address},
-            f"fraud runs; {address}/readyz says how it goes",
+            f"fraud runs; status at {address}/readyz",
         )
 
     try:
@@ -108,32 +115,39 @@ def train(
         bool,
         typer.Option(
             "--ledger",
-            help="Learn from the books' payments, too, and from what people said of them.",
+            help="Also train on real payments from the books database, labelled with officers' "
+            "dispositions.",
         ),
     ] = False,
     days: Days = 30,
     people: People = 600,
-    towns: Annotated[int, typer.Option(min=1, max=100, help="Practice towns.")] = 3,
-    seed: Annotated[int, typer.Option(min=0, max=900_000, help="Another seed, other towns.")] = 0,
+    towns: Annotated[int, typer.Option(min=1, max=100, help="Number of synthetic towns.")] = 3,
+    seed: Annotated[
+        int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
+    ] = 0,
     as_json: Json = False,
 ) -> None:
-    """Train a model, judge it, and sign that you made it. The same payments give the same model."""
+    """Train and evaluate a model, and sign it as its author. The same data always produces the same
+    model.
+    """
     from tallystick.node.fraud.approving import check_person, decide, standing
     from tallystick.node.fraud.ledger_examples import examples_in, together
     from tallystick.node.fraud.making import Size, make_model, practised
 
     try:
         settings, signer = _settings(config), _signer(keystore, password_file)
-        # Training takes long: what would refuse its result is told before.
+        # Training is slow, so check first that its result can be signed and recorded.
         check_person(settings.keys, name, signer)
         standing(settings.models, settings.keys, settings.trusted_until)
         found = _asked(settings, examples_in) if ledger else []
         size = Size(days, people, towns)
         examples = practised(size, seed)
-        source = f"{towns} practice towns of {people} people and {days} days, from seed {seed}"
+        source = f"{towns} synthetic towns of {people} people over {days} days, from seed {seed}"
         if ledger:
             judged = sum(each.is_judged for each in found)
-            source = f"{len(found)} payments of the ledger, of which people have judged {judged}, and {source}"
+            source = (
+                f"{len(found)} ledger payments, {judged} of them reviewed by officers, and {source}"
+            )
             examples = together(examples, found)
         model = make_model(settings.models, examples, source, size)
         now = decide(
@@ -142,28 +156,31 @@ def train(
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
     lines = (
-        f"{model}: made by {name}",
-        f"It has learned from {source}.",
-        f"Read its card: {settings.models / model / 'card.md'}",
-        f"Somebody else lets it count: tallystick fraud approve {model[:12]} --as NAME --keystore FILE",
+        f"{model}: trained by {name}",
+        f"Training data: {source}.",
+        f"Model card: {settings.models / model / 'card.md'}",
+        (
+            f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
+            "--keystore FILE"
+        ),
     )
     say(as_json, _document(now) | {"model": model}, *lines)
 
 
-@fraud_app.command("judge")
-def judge(
+@fraud_app.command("judge", hidden=True)
+@fraud_app.command("evaluate")
+def evaluate(
     model: Model,
     config: Config = HERE,
     days: Days = 30,
     people: People = 600,
-    seed: Annotated[int, typer.Option(min=1, help="Which towns it has to do with.")] = 1,
+    seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
     as_json: Json = False,
 ) -> None:
-    """Judge a model anew, in towns that neither its training nor its card has seen."""
+    """Evaluate a model on synthetic towns that were not used for its training or its model card."""
     import msgspec
 
-    from tallystick.node.fraud.making import JUDGED_SEED, Size, table_of
-    from tallystick.node.fraud.making import judge as judge_anew
+    from tallystick.node.fraud.making import JUDGED_SEED, Size, judge, table_of
     from tallystick.node.fraud.models.folder import load_model
 
     try:
@@ -171,7 +188,7 @@ def judge(
         found = load_model(settings.models, _whole(settings, model))
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
-    lines = judge_anew(found, Size(days, people), JUDGED_SEED + seed)
+    lines = judge(found, Size(days, people), JUDGED_SEED + seed)
     show(json.dumps(msgspec.to_builtins(lines), indent=2) if as_json else table_of(lines))
 
 
@@ -184,25 +201,26 @@ def approve(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Let a model count that somebody else has made."""
+    """Approve and activate a model that another person trained."""
     _decide("approved", model, name, keystore, config, password_file, as_json)
 
 
-@fraud_app.command("back")
-def back(
+@fraud_app.command("back", hidden=True)
+@fraud_app.command("rollback")
+def rollback(
     name: As,
     keystore: Keystore,
     config: Config = HERE,
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Go back to the model that counted before."""
+    """Roll back to the previously active model."""
     _decide("back", "", name, keystore, config, password_file, as_json)
 
 
 @fraud_app.command("models")
 def models(config: Config = HERE, as_json: Json = False) -> None:
-    """Show which model counts, and which one waits for somebody to approve it."""
+    """Show the active model and any model that is awaiting approval."""
     from tallystick.node.fraud.approving import standing
 
     try:
@@ -210,13 +228,15 @@ def models(config: Config = HERE, as_json: Json = False) -> None:
         now = standing(settings.models, settings.keys, settings.trusted_until)
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
-    last = f"last decision: {now.last}" if now.last else f"{settings.models} holds no decision."
+    last = f"last decision: {now.last}" if now.last else f"{settings.models} contains no decisions."
     say(as_json, _document(now), *_lines(now), last)
 
 
 @fraud_app.command("status")
 def status(config: Config = HERE, as_json: Json = False) -> None:
-    """Show how the service goes, and whether payments drift away from its model. Ends with 1 if they do, or it is silent."""
+    """Show the fraud service's status and any model drift. Exits with 1 if there is drift or the
+    service has stopped reporting.
+    """
     import msgspec
 
     from tallystick.node.books.asking.notices import SILENT_MS, told_health
@@ -226,18 +246,24 @@ def status(config: Config = HERE, as_json: Json = False) -> None:
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
     if found is None:
-        fail(as_json, "no fraud service has run beside these books: tallystick fraud run")
+        fail(
+            as_json,
+            "no fraud service has run on this books database; start one with `tallystick fraud "
+            "run`",
+        )
     now, told_ms = found
     silent_s = time.time_ns() // 1_000_000_000 - told_ms // 1_000
     is_silent = silent_s * 1_000 > SILENT_MS
-    silence = [f"The service has been silent for {silent_s} s. Then:"] * is_silent
+    silence = [f"The service has not reported for {silent_s} s. Last known status:"] * is_silent
     say(as_json, msgspec.to_builtins(now) | {"silent": is_silent}, *silence, *_how(now))
     raise typer.Exit(int(is_silent or now.is_score_drift or bool(now.drifted)))
 
 
 @fraud_app.command("replay")
 def replay(config: Config = HERE, as_json: Json = False) -> None:
-    """Score the whole ledger again, each payment with the model that counted then. Ends with 1 if a feature or a score differs."""
+    """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
+    any feature or score differs.
+    """
     from tallystick.node.books.places import place_at
     from tallystick.node.fraud import replaying
 
@@ -248,17 +274,21 @@ def replay(config: Config = HERE, as_json: Json = False) -> None:
     except (OSError, OperationalError) as error:
         fail(as_json, words_of(error))
     if not found.payments and not found.differ:
-        fail(as_json, "the service has scored no payment yet, so there is nothing to compare")
+        fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
     differ = [(str(place_at(each.after + 1)), str(place_at(each.until))) for each in found.differ]
-    lines = [f"The payments from {first} to {last} get other features or scores now." for first, last in differ]  # fmt: skip
-    same = f"{found.payments:,} payments have the same features and scores as in the stream, bit for bit."
+    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in differ]  # fmt: skip
+    same = (
+        f"{found.payments:,} payments have the same features and scores as recorded, bit for bit."
+    )
     document = {"payments": found.payments, "models": found.models, "differ": differ}
     say(as_json, document, *(lines or [same]))
     raise typer.Exit(int(bool(differ)))
 
 
 def _asked(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T:
-    """Return what `ask` gets from the books. `OperationalError` if there are none."""
+    """Run `ask` on the books database and return its result. Raise `OperationalError` if the
+    database is unavailable.
+    """
     import asyncio
 
     from tallystick.node.fraud.config import open_ledger
@@ -277,23 +307,25 @@ def _asked(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T
 
 def _how(now: "Health") -> list[str]:
     counts = (
-        f"The model {now.model[:12]} counts" if now.is_approved else "The trees that learn count"
+        f"Model {now.model[:12]} is active" if now.is_approved else "The online model is active"
     )
     lines = [f"{counts}; payments are scored up to block {now.height:,}."]
     if not now.judged:
-        return [*lines, "It has scored too few payments to tell of drift."]
+        return [*lines, "Too few payments have been scored to measure drift."]
     lines.append(
-        f"Of the last {now.judged:,} payments {now.odd_per_mille / 10} % look odd; 1 % is usual."
+        f"Of the last {now.judged:,} payments, {now.odd_per_mille / 10} % are anomalous; 1 % "
+        "is normal."
     )
     if now.shadow:
         lines.append(
-            f"The model {now.shadow[:12]} in its shadow finds {now.shadow_odd_per_mille / 10} % odd."
+            f"Shadow model {now.shadow[:12]} rates {now.shadow_odd_per_mille / 10} % as anomalous."
         )
-    lines += ["Drift: far more payments look odd than should."] * now.is_score_drift
+    lines += ["Drift: far more payments are anomalous than expected."] * now.is_score_drift
     lines += [f"Drift: {each.words} (stability index {each.index / 100})." for each in now.drifted]
     if now.is_score_drift or now.drifted:
         lines.append(
-            "Train a model with today's payments (fraud train --ledger), or take this one back (fraud back)."
+            "Retrain on recent payments (fraud train --ledger), or roll back this model "
+            "(fraud rollback)."
         )
     return lines
 
@@ -308,7 +340,7 @@ def _decide(
         settings = _settings(config)
         if what == "approved":
             model = _whole(settings, model)
-            load_model(settings.models, model)  # nobody approves what cannot run
+            load_model(settings.models, model)  # never approve a model that cannot be loaded
         signer = _signer(keystore, password_file)
         now = decide(
             settings.models, settings.keys, what, model, name, signer, settings.trusted_until
@@ -319,7 +351,7 @@ def _decide(
         try:
             load_model(settings.models, now.running)
         except OperationalError as error:
-            fail(as_json, f"the model is taken back, but the one before cannot run: {error}. Put its folder back, or go back once more")  # fmt: skip
+            fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
     say(as_json, _document(now), *_lines(now))
 
 
@@ -334,13 +366,13 @@ def _document(now: "Standing") -> dict[str, object]:
 
 def _lines(now: "Standing") -> list[str]:
     if now.running is None:
-        lines = ["No model is approved: the trees that learn from the stream count."]
+        lines = [
+            "No model is approved: the online model, which learns from live payments, is active."
+        ]
     else:
-        lines = [f"{now.running}: counts; made by {now.authors[now.running]}"]
+        lines = [f"{now.running}: active; trained by {now.authors[now.running]}"]
     if now.shadow is not None:
-        lines.append(
-            f"{now.shadow}: waits for somebody to approve it; made by {now.authors[now.shadow]}"
-        )
+        lines.append(f"{now.shadow}: awaiting approval; trained by {now.authors[now.shadow]}")
     return lines
 
 
@@ -366,7 +398,9 @@ def _signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
 
 
 def _whole(settings: "FraudConfig", begin: str) -> str:
-    """Return the one model whose name begins so. `OperationalError` names those that there are."""
+    """Return the full name of the only model that starts with `begin`. Otherwise raise
+    `OperationalError`, listing the available models.
+    """
     folders = settings.models.iterdir() if settings.models.is_dir() else ()
     names = sorted(each.name for each in folders if each.is_dir())
     found = [each for each in names if begin and each.startswith(begin)]
@@ -374,5 +408,5 @@ def _whole(settings: "FraudConfig", begin: str) -> str:
         return found[0]
     known = ", ".join(each[:12] for each in names) or "none"
     raise OperationalError(
-        f"{begin!r} names {len(found)} models in {settings.models}; there are {known}"
+        f"{begin!r} matches {len(found)} models in {settings.models}; available models: {known}"
     )

@@ -1,4 +1,6 @@
-"""The commands `tallystick iso run` and `send`: a bank's ISO 20022 messages, taken, paid and answered."""
+"""The `tallystick iso run` and `tallystick iso send` commands, which run the ISO 20022 gateway and
+submit messages to it.
+"""
 
 from importlib.util import find_spec
 from pathlib import Path
@@ -12,14 +14,16 @@ from tallystick.node.cli.output import fail, say, show, words_of
 
 REJECTED: Final = 1
 OPEN: Final = 3
-"""Exit codes of `send`: as `tallystick pay` has them."""
+"""Exit codes of `send`, matching those of `tallystick pay`."""
 
-Config = Annotated[Path, typer.Option("--config", help="The hub's iso.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def run_iso(config: Config, as_json: Json = False) -> None:
-    """Take messages, pay them and answer, until SIGTERM. Logs are JSON lines on standard error."""
+    """Run the ISO 20022 gateway until SIGTERM: accept messages, make the payments and send
+    responses. Logs JSON lines to standard error.
+    """
     _need_books()
     from tallystick.node.iso.config import load_config
     from tallystick.node.iso.running import run_hub
@@ -27,7 +31,7 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     def ready(address: str) -> None:
         said = {"name": "iso", "folder": str(settings.folder), "address": address}
         seen = f", and at https://{address}/v1/iso20022" if address else ""
-        say(as_json, said, f"iso runs: it takes messages from {settings.folder / 'in'}{seen}")
+        say(as_json, said, f"iso runs: accepting messages in {settings.folder / 'in'}{seen}")
 
     try:
         settings = load_config(config)
@@ -41,9 +45,11 @@ def send_messages(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A file of ISO 20022 messages.")],
     config: Config,
 ) -> None:
-    """Hand a file to the hub that runs, and show its answer. The same file again is paid once.
+    """Submit a file to the running gateway and print the response. Resubmitting the same file never
+    pays twice.
 
-    Exit codes: 0 settled or answered, 1 rejected or not taken, 3 not known yet: send it again to ask.
+    Exit codes: 0 settled or answered; 1 rejected or not accepted; 3 still pending, so resubmit the
+    file to check again.
     """
     _need_books()
     from tallystick.node.iso.config import load_config

@@ -1,4 +1,6 @@
-"""`tallystick iso report`: writes an account's statement or report of one day as ISO 20022 messages, from the books."""
+"""The `tallystick iso report` command, which writes an account's daily statement or report as ISO
+20022 messages.
+"""
 
 import asyncio
 from datetime import UTC, date, datetime
@@ -15,31 +17,36 @@ KINDS = ("camt.052", "camt.053", "camt.054")
 
 
 def report(
-    config: Annotated[Path, typer.Option("--config", help="The books' books.toml.")],
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
     account: Annotated[
-        str, typer.Option(help="40 hex digits, or the bank's and the account's number: 2-17.")
+        str,
+        typer.Option(help="Account id as 40 hex digits, or bank and account number such as 2-17."),
     ],
-    day: Annotated[str, typer.Option(help="Such as 2026-12-23, in the books' time zone.")],
+    day: Annotated[
+        str, typer.Option(help="Date in the books service's time zone, such as 2026-12-23.")
+    ],
     kind: Annotated[
         str,
         typer.Option(
-            help="camt.053 for a day that is over, camt.052 also for today, camt.054 for its entries alone."
+            help="camt.053 for a completed day, camt.052 for any day including today, or camt.054 "
+            "for entries only."
         ),
     ] = KINDS[1],
     folder: Annotated[
         Path,
-        typer.Option(metavar="DIR", help="Where the files go: one for each currency and page."),
+        typer.Option(
+            metavar="DIR", help="Output directory. One file is written per currency and page."
+        ),
     ] = Path(),
     bic: Annotated[
-        str, typer.Option(help="Our bank's BIC; without it, messages have its name.")
+        str, typer.Option(help="Your bank's BIC. If omitted, messages use the bank's name.")
     ] = "",
-    as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON document instead of sentences.")
-    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """Write an account's report of one day: opening balance + entries = closing balance, for each currency.
+    """Write an account's report for one day, with the opening balance, entries and closing balance
+    in each currency.
 
-    A report that is made again replaces its files. The books may run meanwhile.
+    Running it again overwrites the files. The books service can keep running.
     """
     try:
         import sqlalchemy  # noqa: F401
@@ -50,12 +57,12 @@ def report(
     from tallystick.node.iso.writing_reports import write_reports
 
     if kind[:8] not in KINDS:
-        raise typer.BadParameter(f"{kind} is none of {', '.join(KINDS)}", param_hint="--kind")
+        raise typer.BadParameter(f"{kind} is not one of {', '.join(KINDS)}", param_hint="--kind")
     try:
         wanted = date.fromisoformat(day)
     except ValueError:
         raise typer.BadParameter(
-            f"{day} is not a day such as 2026-12-23", param_hint="--day"
+            f"{day} is not a date such as 2026-12-23", param_hint="--day"
         ) from None
     fault = (FORMATS["bic"].misfit(bic) or bic_fault(bic)) if bic else None
     if fault is not None:
@@ -69,5 +76,8 @@ def report(
     except Refused as refused:
         fail(as_json, refused.detail)
     names = [str(file) for file in files]
-    nothing = "the account never held a currency that messages have a code for: there is no file"
+    nothing = (
+        "no file written: the account has never held a currency that ISO 20022 messages can "
+        "represent"
+    )
     say(as_json, {"files": names}, *(names or [nothing]))

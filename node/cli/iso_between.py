@@ -1,4 +1,6 @@
-"""The commands `tallystick iso card`, `know` and `prove`: which hub is whose, and what two banks' hubs have said to each other."""
+"""The `tallystick iso card`, `trust` and `prove` commands, which exchange gateway descriptors and
+prove which message a payment was for.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -17,8 +19,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-Config = Annotated[Path, typer.Option("--config", help="The hub's iso.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def make_card(
@@ -27,36 +29,43 @@ def make_card(
         str,
         typer.Option(
             metavar="URL",
-            help="Where other banks' hubs reach this one: https://HOST:PORT. Once it has a card, the same as before.",
+            help="URL at which other banks' gateways reach this one: https://HOST:PORT (default: "
+            "the URL in the current descriptor).",
         ),
     ] = "",
     new_keys: Annotated[
         bool,
-        typer.Option("--new-keys", help="Make new keys. The old ones still open what others send."),
+        typer.Option(
+            "--new-keys",
+            help="Generate new keys. The old ones are kept to decrypt incoming messages.",
+        ),
     ] = False,
     add_to: Annotated[
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="Sign the card that a colleague has begun, where a bank needs several signatures.",
+            help="Add your signature to a descriptor that a colleague created, if the bank "
+            "requires several signatures.",
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Make this hub's card, signed by the bank's root key. Give the file to the other banks: it holds no secret."""
+    """Create this gateway's descriptor (card), signed with the bank's root key. It contains no
+    secrets; send it to the other banks.
+    """
 
     async def work(desk: "Desk") -> "tuple[Card, Path, int]":
         return await desk.make_card(address, new_keys=new_keys, add_to=add_to)
 
     card, file, missing = _at_desk(config, work, as_json)
     lines = [
-        f"{file} is the card of bank {card.bank}'s hub at {card.url}.",
-        "Give it to the other banks. Each hands it to its own hub: tallystick iso know FILE",
+        f"{file} is the descriptor of bank {card.bank}'s gateway at {card.url}.",
+        "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
     ]
     if missing:
         lines = [
-            f"{file} needs {missing} more signatures of the bank's root account.",
-            f"Another holder of a key signs it: tallystick iso card --add-to {file}",
+            f"{file} needs {missing} more signatures from the bank's root account.",
+            f"Ask another key holder to run: tallystick iso card --add-to {file}",
         ]
     say(as_json, _document(card) | {"file": str(file), "missing": missing}, *lines)
 
@@ -66,33 +75,40 @@ def know_card(
     file: Annotated[
         Path | None,
         typer.Argument(
-            metavar="[FILE]", help="Another bank's card; without it, show those that are known."
+            metavar="[FILE]",
+            help="Another bank's gateway descriptor. If omitted, list the trusted gateways.",
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Let this hub send messages to another bank's hub. The card counts if that bank's root account has signed it."""
+    """Trust another bank's gateway, so that this gateway can send messages to it. The descriptor
+    must be signed by that bank's root account.
+    """
 
     async def work(desk: "Desk") -> "list[tuple[Card, str]]":
         return await desk.known() if file is None else [await desk.know(file)]
 
     found = _at_desk(config, work, as_json)
-    lines = [f"bank {card.bank}, {name}: {card.url}, card of {_day(card)}" for card, name in found]
+    lines = [
+        f"bank {card.bank}, {name}: {card.url}, descriptor dated {_day(card)}"
+        for card, name in found
+    ]
     if file is not None:
-        lines = [f"Messages for {lines[0]}."]
+        lines = [f"Now trusting {lines[0]}."]
     documents = [_document(card) | {"name": name} for card, name in found]
-    say(as_json, {"cards": documents}, *(lines or ["No other bank's hub is known."]))
+    say(as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."]))
 
 
 def prove_message(
     config: Config,
     payment: Annotated[str, typer.Argument(help="The payment's id: 64 hex digits or a UETR.")],
-    out: Annotated[Path, typer.Option("--out", "-o", help="The file to write.")],
+    out: Annotated[Path, typer.Option("--out", "-o", help="Output file.")],
     as_json: Json = False,
 ) -> None:
-    """Prove to a third party which message a settled payment was for. Both banks can; `tallystick receipt verify` checks it offline.
+    """Write a proof of which message a settled payment was for. Either bank can create it, and a
+    third party can check it offline with `tallystick receipt verify`.
 
-    The file holds the whole message, with names and accounts.
+    The file contains the whole message, including names and accounts.
     """
 
     async def work(desk: "Desk") -> None:
@@ -102,12 +118,15 @@ def prove_message(
     say(
         as_json,
         {"file": str(out)},
-        f"{out} proves the message of this payment: tallystick receipt verify {out}",
+        f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
+        f"receipt verify {out}",
     )
 
 
 def _at_desk(config: Path, work: "Callable[[Desk], Awaitable[T]]", as_json: bool) -> T:
-    """Run one call with the hub's files and its store."""
+    """Open the gateway's files and database and run `work` on them, exiting with a message on
+    error.
+    """
     from tallystick.node.iso.config import load_config
     from tallystick.node.iso.passing.commands import open_desk
 

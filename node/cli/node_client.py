@@ -1,6 +1,7 @@
-"""Reads blocks, and rows for a backup, from a running node's API, for the commands of `tallystick ledger`.
+"""HTTPS client with which the `tallystick ledger` commands read blocks and backup rows from a
+running node.
 
-Only the given certificate is trusted, as always between a node's own commands and the node.
+The client trusts only the given certificate.
 """
 
 import http.client
@@ -15,14 +16,14 @@ from tallystick.node.cli.asking import pinned
 from tallystick.node.upkeep.segments import Row, Unframing
 
 SECONDS_MAX = 30.0
-"""Time limit for an answer, and between two pieces of a long one."""
+"""Timeout for a response, and between the chunks of a streamed response."""
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 PIECE_BYTES = 256 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class NodeClient:
-    """A node's address, its certificate, and a token."""
+    """Blocking client for one node's API, with a pinned certificate and a bearer token."""
 
     host: str
     port: int
@@ -33,28 +34,32 @@ class NodeClient:
     def at(cls, url: str, certificate: Path, token: str) -> "NodeClient":
         parts = urlsplit(url)
         if parts.scheme != "https" or parts.hostname is None or parts.path not in ("", "/"):
-            raise OperationalError(f"{url} is not the https address of a node")
+            raise OperationalError(f"{url} is not a valid node URL; expected https://HOST:PORT")
         return cls(parts.hostname, parts.port or 443, certificate, token)
 
     def read(self, path: str) -> bytes:
-        """Return the answer's body. Raises `OperationalError` with the node's own reason if it refuses."""
+        """Send a GET request and return the response body. Raise `OperationalError` with the node's
+        reason if it refuses.
+        """
         connection = self._connection()
         try:
             return self._asked(connection, path).read(ANSWER_BYTES_MAX)
         except (OSError, http.client.HTTPException) as error:
-            raise OperationalError(f"no answer from {self.host}:{self.port}: {error}") from None
+            raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
         finally:
             connection.close()
 
     def rows(self) -> Iterator[list[Row]]:
-        """Yield the rows of the certified ledger as it is now, in the pieces in which the running node sends them."""
+        """Stream the rows of the node's current certified ledger, in the chunks in which they
+        arrive.
+        """
         connection, unframing = self._connection(), Unframing()
         try:
             answer = self._asked(connection, "/v1/operations/backup")
             while piece := answer.read(PIECE_BYTES):
                 yield list(unframing.feed(piece))
         except (OSError, http.client.HTTPException) as error:
-            raise OperationalError(f"the node's answer was cut: {error}") from None
+            raise OperationalError(f"the node's response was interrupted: {error}") from None
         finally:
             connection.close()
         unframing.finish()
@@ -76,7 +81,7 @@ class NodeClient:
             connection.request("GET", path, headers=headers)
             answer = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
-            raise OperationalError(f"no answer from {self.host}:{self.port}: {error}") from None
+            raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
         if answer.status != 200:
             raise OperationalError(f"the node refused {path}: {_problem(answer.read(65_536))}")
         return answer
@@ -87,4 +92,4 @@ def _problem(body: bytes) -> str:
         document = json.loads(body)
         return f"{document['code']}: {document['detail']}"
     except (ValueError, KeyError, TypeError):
-        return "it did not say why"
+        return "no reason given"

@@ -1,4 +1,4 @@
-"""Options that many of the node's commands share: the configuration, and JSON output."""
+"""The `--config` and `--json` options shared by the operator commands."""
 
 from pathlib import Path
 from typing import Annotated
@@ -8,15 +8,16 @@ import typer
 from tallystick.node.cli.output import fail
 from tallystick.node.config import ConfigError, NodeConfig, load_config
 
-Config = Annotated[Path, typer.Option("--config", help="The node's node.toml.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 
 
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def settings_of(path: Path, as_json: bool, *, files: bool = True) -> NodeConfig:
-    """Return the configuration; leaves with all its errors if there are any. `files` False: files that it names may
-    be missing."""
+    """Load a node's configuration, or exit listing all its errors. If `files` is False, the files
+    that it refers to need not exist.
+    """
     try:
         return load_config(path, files=files)
     except ConfigError as error:

@@ -1,4 +1,4 @@
-"""Prints the results and errors of the node's commands: sentences for people, or one JSON document for programs."""
+"""Prints the results and errors of the operator commands, as text or as JSON."""
 
 import json
 from collections.abc import Mapping
@@ -12,12 +12,14 @@ EXIT_FAILED = 1
 
 
 def say(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
-    """Print the document if `as_json`, else the lines."""
+    """Print `document` as JSON if `as_json` is set, otherwise print `lines`."""
     show(json.dumps(document, indent=2) if as_json else "\n".join(lines))
 
 
 def show(text: str) -> None:
-    """Print the text, and exit with 1 if that fails. A reader that stops early, as `head` does, is no failure."""
+    """Print `text`, and exit with 1 if that fails. A pipe closed early, for example by `head`, is
+    not a failure.
+    """
     with patient_output() as printed:
         typer.echo(text)
         printed.flush()
@@ -26,14 +28,16 @@ def show(text: str) -> None:
 
 
 def words_of(error: Exception) -> str:
-    """Return an error's message for people: an error of the system names its file first, and has no number."""
+    """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
+    number.
+    """
     if isinstance(error, OSError) and error.strerror and error.filename:
         return f"{error.filename}: {error.strerror}"
     return str(error)
 
 
 def fail(as_json: bool, *sentences: str) -> NoReturn:
-    """Print what is wrong on standard error, and exit with 1."""
+    """Print error messages to standard error and exit with 1."""
     if as_json:
         typer.echo(json.dumps({"errors": list(sentences)}), err=True)
     else:

@@ -1,4 +1,6 @@
-"""Every kind of record that the store keeps about people. A kind that is missing here would be neither shown nor erased."""
+"""The list of all kinds of personal data records in the store. A kind missing from this list would
+be neither shown nor erased.
+"""
 
 from typing import Final
 

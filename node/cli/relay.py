@@ -1,4 +1,6 @@
-"""The commands `tallystick relay run`, `schema` and `topics`: payments as CloudEvents in Kafka."""
+"""The `tallystick relay run`, `schema` and `topics` commands, which publish payments to Kafka as
+CloudEvents.
+"""
 
 import json
 from importlib.util import find_spec
@@ -13,20 +15,20 @@ from tallystick.node.cli.books import books_need
 from tallystick.node.cli.output import fail, say, show, words_of
 
 relay_app = typer.Typer(
-    no_args_is_help=True, help="Publish what the books know as CloudEvents in Kafka."
+    no_args_is_help=True, help="Publish payments from the books database to Kafka as CloudEvents."
 )
 
 
 def relay_needs() -> str:
-    """What to tell whoever lacks Kafka's client library."""
+    """Return installation instructions for the Kafka client library."""
     return f"""\
-This needs Kafka's client library, which is not installed:
+This command requires the Kafka client library. Install it with:
     {pip_install("books", "events")}\
 """
 
 
-Config = Annotated[Path, typer.Option("--config", help="The relay's relay.toml.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to relay.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @relay_app.callback()
@@ -46,20 +48,27 @@ def run(
             "--from",
             min=0,
             metavar="HEIGHT",
-            help="The block with which a new topic begins (default: the first). A topic that has events goes on where it stands.",
+            help="Starting block for a new topic (default: the first). An existing topic resumes "
+            "from its stored position.",
         ),
     ] = None,
     once: Annotated[
-        bool, typer.Option("--once", help="End as soon as the topic has what the books have now.")
+        bool,
+        typer.Option(
+            "--once",
+            help="Exit after publishing everything that is currently in the books database.",
+        ),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Publish until SIGTERM, from where the topic stands. Logs are JSON lines on standard error."""
+    """Publish events until SIGTERM, resuming from the topic's stored position. Logs JSON lines to
+    standard error.
+    """
     from tallystick.node.relay.config import load_config
     from tallystick.node.relay.running import run_relay
 
     def ready(address: str) -> None:
-        seen = f"; {address}/readyz says how it goes" if address else ""
+        seen = f"; status at {address}/readyz" if address else ""
         say(
             as_json,
             {"name": "relay", "topic": settings.topic, "address": address},
@@ -76,7 +85,9 @@ def run(
 
 @relay_app.command("topics")
 def topics(config: Config) -> None:
-    """Show the commands that make the relay's topics, for clusters where it may not."""
+    """Print the commands that create the relay's topics, for clusters where the relay may not
+    create them.
+    """
     from tallystick.node.relay.config import load_config
     from tallystick.node.relay.topics import commands
 
@@ -88,7 +99,7 @@ def topics(config: Config) -> None:
 
 @relay_app.command("schema")
 def schema() -> None:
-    """Show the JSON Schema of the events' data."""
+    """Print the JSON Schema of the event payload."""
     from tallystick.node.relay.events import schema
 
     show(json.dumps(schema(), indent=2))

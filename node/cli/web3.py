@@ -1,4 +1,4 @@
-"""The command `tallystick web3 run`, which serves the books to clients that speak Ethereum's JSON-RPC."""
+"""The `tallystick web3 run` command, which serves the books database over Ethereum JSON-RPC."""
 
 from pathlib import Path
 from typing import Annotated
@@ -11,7 +11,7 @@ from tallystick.node.cli.output import fail, say, words_of
 
 web3_app = typer.Typer(
     no_args_is_help=True,
-    help="Serve assets and payments to Ethereum's wallets, explorers and libraries.",
+    help="Serve assets and payments to Ethereum wallets, explorers and libraries.",
 )
 
 
@@ -26,14 +26,14 @@ def _installed() -> None:
 
 @web3_app.command("run")
 def run(
-    config: Annotated[Path, typer.Option("--config", help="The books' books.toml.")],
-    port: Annotated[int, typer.Option(min=1, max=65_535, help="Where to listen.")] = 7695,
-    host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
-    as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON document instead of sentences.")
-    ] = False,
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """Answer Ethereum's JSON-RPC from the books' database until SIGTERM, over HTTPS and WebSocket. `tallystick books run` fills it."""
+    """Serve Ethereum JSON-RPC over HTTPS and WebSocket until SIGTERM. Reads the database that
+    `tallystick books run` maintains.
+    """
     from tallystick.node.books.config import load_config
     from tallystick.node.books.web3_running import run_door
 

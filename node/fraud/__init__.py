@@ -1,1 +1,3 @@
-"""What a payment's history says about it: features, the models that read them, and the scores that they give."""
+"""Fraud scoring: features computed from account history, the models that use them, and the scoring
+service.
+"""

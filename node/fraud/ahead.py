@@ -1,7 +1,8 @@
-"""Remembers payments that were scored before they were ordered, until the stream has them.
+"""Tracks payments that have been scored but have not yet reached the books service.
 
-The books lag by a moment. Without this, whoever sends five payments at once would have each scored as his first. So a payer's earlier payments that are
-still on their way count as if they had settled. They stay out of the memory itself, which follows from the ledger alone.
+The books service lags slightly behind the ledger. Without this module, five simultaneous payments
+would each be scored as the payer's first. A payer's earlier in-flight payments are therefore
+treated as settled. They are kept out of the main `Memory`, which depends only on the ledger.
 """
 
 from collections import OrderedDict
@@ -15,30 +16,36 @@ from tallystick.node.fraud.payments import Seen, Went
 from tallystick.node.fraud.remembering import LAST_MAX
 
 PAYERS_MAX: Final = 20_000
-"""With payments on their way; who has waited longest is forgotten first."""
+"""Maximum number of payers with in-flight payments. The least recently active payer is evicted
+first.
+"""
 
 
 @dataclass(slots=True)
 class _OnTheirWay:
-    """Of one payer in one asset."""
+    """The in-flight payments of one payer in one asset."""
 
     payments: list[Seen] = field(default_factory=list)
-    """The newest `LAST_MAX`."""
+    """The most recent `LAST_MAX` payments."""
     part: Memory | None = None
-    """His past with all of them; None: it has to be made anew."""
+    """The payer's history including these payments, or None if it must be rebuilt."""
 
 
 class Ahead:
-    """What nodes have asked about."""
+    """Payments that nodes have submitted for scoring and that are not yet in the books database."""
 
     def __init__(self, memory: Memory, lasts_ms: int) -> None:
-        """`lasts_ms`: for how long a score counts. A payment that is not ordered by then is forgotten."""
+        """Create an empty tracker. `lasts_ms` is how long a score is valid; a payment that is not
+        ordered within that time is dropped.
+        """
         self._memory = memory
         self._lasts_ms = lasts_ms
         self._payers: OrderedDict[tuple[bytes, str], _OnTheirWay] = OrderedDict()
 
     def features(self, payment: Seen) -> Features:
-        """Return the features of a payment that is not ordered yet, and count it for its payer's next ones."""
+        """Return the features of a payment that is not yet ordered, and include it in the features
+        of the payer's later payments.
+        """
         key = payment.payer, payment.asset
         his = self._payers.setdefault(key, _OnTheirWay())
         self._payers.move_to_end(key)
@@ -47,8 +54,7 @@ class Ahead:
         still = [
             each
             for each in his.payments
-            if abs(each.time_ms - payment.time_ms)
-            <= self._lasts_ms  # a node's clock may have been wrong
+            if abs(each.time_ms - payment.time_ms) <= self._lasts_ms  # node clocks may be wrong
             and each.digest_end != payment.digest_end
         ]
         if len(still) < len(his.payments):
@@ -67,7 +73,9 @@ class Ahead:
         return found
 
     def ordered(self, payment: Seen) -> None:
-        """Note a payment that the memory has taken in: it is not on its way any more, and both its accounts have another past."""
+        """Stop tracking a payment that has reached `Memory`, and invalidate the cached history of
+        both its accounts.
+        """
         if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
             theirs.part = None
         key = payment.payer, payment.asset
@@ -81,4 +89,4 @@ class Ahead:
 def _as_if_settled(part: Memory, payment: Seen) -> None:
     time_ms = max(payment.time_ms, part.time_ms)
     part.take(replace(payment, position=part.position + 1, time_ms=time_ms, went=Went.SETTLED))
-    part.forget_payee(payment)  # it is never asked about him, and would grow with each new one
+    part.forget_payee(payment)  # payee history is never read here and would pile up

@@ -1,6 +1,7 @@
-"""Answers nodes that ask for scores before payments are ordered.
+"""Scores payments for nodes before the payments are ordered.
 
-The time of a payment is that of the node which asks, or the ledger's if that is later: this machine's clock is never read. Not here: how they ask (`door`).
+A payment's time is the requesting node's time, or the ledger time if that is later. The local wall
+clock is never read. The HTTP endpoint is in `node.fraud.door`.
 """
 
 import time
@@ -24,17 +25,19 @@ from tallystick.node.fraud.statements import Statements
 from tallystick.node.fraud.watch import Scored, Watch
 
 ANSWER_S: Final = 0.035
-"""For one request: nodes wait 50 ms at most. What is not scored by then has no score."""
+"""Time budget for one request, because nodes wait at most 50 ms. Payments not scored by then get no
+score.
+"""
 TOGETHER: Final = 20
-"""Payments that are scored between two looks at the time."""
+"""Number of payments scored between two deadline checks."""
 PAYERS_MAX: Final = 500_000
-"""Whose bank and tier are remembered."""
+"""Maximum number of payers whose bank and tier are cached."""
 
 log = structlog.get_logger("fraud")
 
 
 class Answers:
-    """Signed scores."""
+    """Handles score requests from nodes and returns signed attestations."""
 
     def __init__(self, books: Books, watch: Watch, statements: Statements) -> None:
         self._books, self._watch, self._statements = books, watch, statements
@@ -45,20 +48,25 @@ class Answers:
         self._changed = self._time_ms = 0
 
     def heed(self, read: Read) -> None:
-        """Take over the time, limits and changes of the books' newest block."""
+        """Update the ledger time and limits from the latest block, and clear the payer cache if
+        accounts have changed.
+        """
         if read.changed != self._changed or len(self._payers) > PAYERS_MAX:
             self._payers = {}
         self._caps, self._changed, self._time_ms = read.caps, read.changed, read.as_of.time_ms
 
     def ordered(self, payment: Seen) -> Scored | None:
-        """Note a payment that the watch has taken in. Returns the score that was signed for it, if one was."""
+        """Record that a payment was ordered, and return the score that was signed for it, if
+        any.
+        """
         self._ahead.ordered(payment)
         return self._statements.signed(payment) if payment.went.is_new else None
 
     async def scores(self, raws: Sequence[bytes], now_ms: int) -> list[bytes]:
-        """Return signed statements about these payments: of as many as there is time for, and of none whose payer the books do not know yet.
+        """Return signed score attestations for as many of these payments as the time budget allows.
 
-        One with a false signature gets none either: it would count for its payer's next payments.
+        Payments whose payer is not yet in the books database are skipped. So are payments with an
+        invalid signature, which would otherwise affect the scores of the payer's later payments.
         """
         ends_s = time.monotonic() + ANSWER_S
         asked = zip(raws, map(TRANSACTION.decode, raws), strict=True)
@@ -96,7 +104,7 @@ class Answers:
                 len(digests), now_ms, each.account, each.creditor, each.asset, each.amount_minor,
                 Went.WAITS, self._caps.get((each.asset, tier), NO_LIMIT), bank, id_end(digest),
             )  # fmt: skip
-            digests.append(digest)  # until it has a place on the ledger, its position is here
+            digests.append(digest)  # until it is ordered, its position is this index
             compared.append((asked, self._ahead.features(asked)))
         for scored in self._watch.scores(compared):
             digest = digests[scored.payment.position]

@@ -1,7 +1,9 @@
-"""Who made which model, who approved it, and which one counts: a file of signed decisions beside the models.
+"""The signed log of model decisions: who trained each model, who approved it, and which model is
+active.
 
-Each decision names the one before it by its hash, so none can be left out, moved or used twice. A model counts once somebody else than its author has
-approved it; until then it runs in the shadow of the one that does. Not here: which keys people have (`config`).
+Each decision includes the hash of the previous one, so decisions cannot be omitted, reordered or
+replayed. A model becomes active when a person other than its author approves it. Until then it runs
+in shadow mode alongside the active model. The signers' keys are configured in `node.fraud.config`.
 """
 
 import fcntl
@@ -22,16 +24,19 @@ from tallystick.network.wire.keys import verify_spend
 
 FILE: Final = "decisions.jsonl"
 BYTES_MAX: Final = 4 * 2**20
-"""Some 10,000 decisions."""
+"""Maximum size of the decision log, enough for about 10,000 decisions."""
 _TAG: Final = Tag(b"tallystick/fraud-model-decision")
 
-_PEOPLE_CHANGE: Final = "After a change there, restart the service; for who has left or has a new key, set trusted_until"
+_PEOPLE_CHANGE: Final = (
+    "Restart the service after editing [people]. If a person has left or changed their key, set "
+    "trusted_until"
+)
 
 What = Literal["made", "approved", "back"]
 
 
 class Key(Protocol):
-    """Signs with one secret: a `wallet.signers.LocalSigner`, say."""
+    """A key that can sign decisions, such as a `wallet.signers.LocalSigner`."""
 
     key: bytes
 
@@ -39,52 +44,61 @@ class Key(Protocol):
 
 
 class Decision(Struct, frozen=True, forbid_unknown_fields=True):
-    """One line of the file."""
+    """One signed entry in the decision log."""
 
     what: What
     model: str
-    """The model that this is about; of "back": the one that counts no more."""
+    """The model that the decision applies to. For a rollback ("back"), the model being
+    deactivated.
+    """
     by: str
-    """A name in fraud.toml."""
+    """The signer's name, as listed in fraud.toml."""
     before: str
-    """SHA-256 of the line before; empty for the first."""
+    """SHA-256 of the previous line, or empty for the first line."""
     signature: str = ""
 
     @property
     def digest(self) -> TxDigest:
-        """What is signed."""
+        """The digest that the signature covers."""
         said = (self.what, self.model, self.by, self.before)
         return TxDigest(_TAG.hash(msgspec.msgpack.encode(said)))
 
 
 class Standing(Struct, frozen=True):
-    """Which models there are."""
+    """The approval state of all models, derived from the decision log."""
 
     authors: Mapping[str, str] = {}
-    """Model → who made it."""
+    """Maps each model to its author."""
     approved: tuple[str, ...] = ()
-    """Those that count one after the other; "back" takes the last away."""
+    """Approved models in order of activation. A rollback removes the last one."""
     shadow: str | None = None
-    """The newest model that nobody has approved yet."""
+    """The newest model that is awaiting approval."""
     last: str = ""
-    """Hash of the last line."""
+    """Hash of the last line of the log."""
 
     @property
     def running(self) -> str | None:
-        """The model whose scores count; None: none is approved, so the trees that learn from the stream do."""
+        """The active model, or None if no model is approved and the online model is used
+        instead.
+        """
         return self.approved[-1] if self.approved else None
 
 
 def standing(models: Path, people: Mapping[str, bytes], trusted: str = "") -> Standing:
-    """Return what has been decided. `OperationalError` names the first line that is not as it was signed, or that breaks the rules.
+    """Verify the decision log and return the current approval state.
 
-    `trusted`: the hash of a line up to which signatures are not checked again, so that people may leave and keys be replaced. The hash holds all lines before it.
+    `trusted` is the hash of a line up to which signatures are not re-verified, so that staff can
+    leave and keys can be rotated. That hash commits to all earlier lines.
+
+    Raises:
+        OperationalError: A line has an invalid signature or breaks the approval rules. The message
+            identifies the first such line.
     """
     return Approvals(models, people, trusted).now()
 
 
 class Approvals:
-    """Reads the file again and again, and checks what is new in it."""
+    """Reads the decision log incrementally, verifying only the lines added since the last read."""
 
     def __init__(self, models: Path, people: Mapping[str, bytes], trusted: str = "") -> None:
         self._models, self._people, self._trusted = models, people, trusted
@@ -92,14 +106,19 @@ class Approvals:
         self._now = Standing()
 
     def now(self) -> Standing:
-        """As `standing`; `OperationalError` also when a decision that was read before is gone."""
+        """Return the current approval state, like `standing`. Also raise `OperationalError` if a
+        previously read decision has changed or disappeared.
+        """
         lines, known = _lines(self._models / FILE), len(self._read)
         if list(lines[:known]) != list(self._read):
-            raise OperationalError(f"{self._models / FILE}: a decision was changed or taken out")
+            raise OperationalError(
+                f"{self._models / FILE}: a recorded decision was modified or removed"
+            )
         hashes, now = [sha256(line).hexdigest() for line in lines[known:]], self._now
         if self._trusted and not known and self._trusted not in hashes:
             raise OperationalError(
-                f"trusted_until in fraud.toml is no decision of {self._models / FILE}: it is mistyped, or decisions were taken out"
+                "trusted_until in fraud.toml does not match any decision in "
+                f"{self._models / FILE}: it is mistyped, or decisions were removed"
             )
         first_checked = hashes.index(self._trusted) + 1 if self._trusted in hashes else 0
         for at, line in enumerate(lines[known:]):
@@ -120,20 +139,24 @@ class Approvals:
         is_signed = not is_checked or (
             key is not None and verify_spend(key, decision.digest, signature)
         )
-        fault = f"{where}: {decision.by!r} has not signed this here"
+        fault = f"{where}: no valid signature by {decision.by!r} for this position in the log"
         if decision.before != before:
             raise OperationalError(fault)
         if not is_signed:
-            why = "has nobody of that name" if key is None else "has another key of his"
+            why = (
+                "does not list that name" if key is None else "lists a different key for that name"
+            )
             raise OperationalError(f"{fault}, or [people] in fraud.toml {why}. {_PEOPLE_CHANGE}")
         return decision
 
 
 def check_person(people: Mapping[str, bytes], name: str, signer: Key) -> None:
-    """Raise `OperationalError` unless this is the key of one of the people."""
+    """Raise `OperationalError` unless `signer` has the key that fraud.toml lists for `name`."""
     if people.get(name) != signer.key:
         known = ", ".join(sorted(people)) or "nobody"
-        raise OperationalError(f"this is not the key of {name!r}: fraud.toml knows {known}")
+        raise OperationalError(
+            f"this is not the key of {name!r}; names listed in fraud.toml: {known}"
+        )
 
 
 def decide(
@@ -145,7 +168,9 @@ def decide(
     signer: Key,
     trusted: str = "",
 ) -> Standing:
-    """Sign a decision and write it down. Returns what holds now; `OperationalError` if `by` may not decide that."""
+    """Sign a decision, append it to the log, and return the new approval state. Raise
+    `OperationalError` if `by` is not allowed to make it.
+    """
     check_person(people, by, signer)
     with _alone(models):
         before = standing(models, people, trusted)
@@ -155,7 +180,8 @@ def decide(
         signed = Decision(what, model, by, before.last, signer.sign(draft.digest).hex())
         line = msgspec.json.encode(signed)
         after = _after(before, signed, sha256(line).hexdigest())
-        # Whole or not at all: the service reads the file at any moment, and a power cut must not tear it.
+        # Write atomically: the service may read the file at any time, and a power failure must not
+        # truncate it.
         write_output(models / FILE, b"\n".join((*_lines(models / FILE), line, b"")))
         return after
 
@@ -168,15 +194,17 @@ def _after(now: Standing, said: Decision, line: str) -> Standing:
     elif said.what == "approved":
         author = authors.get(said.model)
         if author is None:
-            raise OperationalError(f"nobody has signed that he made the model {said.model!r}")
+            raise OperationalError(f"model {said.model!r} has no signed record of its author")
         if author == said.by:
-            raise OperationalError(f"{said.by} made this model, so somebody else has to approve it")
+            raise OperationalError(
+                f"{said.by} trained this model, so a different person must approve it"
+            )
         if said.model != now.running:
             approved = (*approved, said.model)
         shadow = None if shadow == said.model else shadow
     else:
         if not approved or said.model != now.running:
-            raise OperationalError("no model is approved, so there is none to go back from")
+            raise OperationalError("no model is approved, so there is nothing to roll back")
         approved = approved[:-1]
     return Standing(authors, approved, shadow, line)
 
@@ -190,13 +218,13 @@ def _lines(path: Path) -> Sequence[bytes]:
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     if len(content) > BYTES_MAX:
-        raise OperationalError(f"{path} is larger than {BYTES_MAX} bytes")
+        raise OperationalError(f"{path} exceeds the limit of {BYTES_MAX} bytes")
     return content.splitlines()
 
 
 @contextmanager
 def _alone(models: Path) -> Iterator[None]:
-    """Nobody else decides meanwhile."""
+    """Hold an exclusive lock on the decision log."""
     models.mkdir(parents=True, exist_ok=True)
     with (models / ".lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

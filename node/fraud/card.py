@@ -1,4 +1,6 @@
-"""Puts a model's figures into tables and plain words: for its card, and for `tallystick fraud judge`."""
+"""Formats a model's evaluation results as Markdown, for the model card and for
+`tallystick fraud evaluate`.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -8,24 +10,26 @@ from tallystick.node.fraud.models.training import Trained
 from tallystick.node.fraud.trials import MODEL, Line
 
 _Rivals = dict[tuple[str, str], dict[str, Line]]
-"""(view, group) → ranking → its line."""
+"""Maps (view, pattern group) to the result of each ranking."""
 
 
 def table_of(lines: Iterable[Line]) -> str:
-    """Return the figures as Markdown: by payments, by cases of each pattern, and in words where the model loses."""
+    """Return evaluation results as Markdown: a table by payment, a table by fraud case, and a list
+    of where another ranking beats the model.
+    """
     rivals: _Rivals = defaultdict(dict)
     for line in lines:
         rivals[line.view, line.patterns][line.ranked_by] = line
     names = list(dict.fromkeys(name for each in rivals.values() for name in each))
     losses = [f"- {each}" for each in _losses(rivals)]
     parts = (
-        "Precision / recall, of payments:",
-        _table(("who looks", "patterns", "fraud", "best possible", *names), _by_payments(rivals)),
-        "Cases of which at least one payment is among the alerts:",
-        _table(("who looks", "patterns", "pattern", "cases", *names), _by_cases(rivals)),
-        "Where the model loses (a few cases more or less may be chance):"
+        "Precision / recall, by payment:",
+        _table(("view", "patterns", "fraud", "best possible", *names), _by_payments(rivals)),
+        "Cases with at least one payment among the alerts:",
+        _table(("view", "patterns", "pattern", "cases", *names), _by_cases(rivals)),
+        "Where another ranking beats the model (small differences may be due to chance):"
         if losses
-        else "No other ranking finds more than the model, of any group or pattern.",
+        else "No other ranking detects more fraud than the model in any group or pattern.",
         "\n".join(losses),
     )
     return "\n\n".join(parts).rstrip()
@@ -52,14 +56,16 @@ def _by_cases(rivals: _Rivals) -> Iterator[Sequence[str]]:
 
 
 def _losses(rivals: _Rivals) -> Iterator[str]:
-    """Yield a sentence wherever another ranking finds more than the model."""
+    """Yield one sentence for each group or pattern in which another ranking detects more fraud than
+    the model.
+    """
     for (view, group), lines in rivals.items():
         model = lines[MODEL]
         for name, line in lines.items():
             if line.figures.found > model.figures.found:
                 yield (
-                    f"{view.capitalize()}, patterns {group}: {line.figures.found} payments of fraud are found by {name}, "
-                    f"{model.figures.found} by the model."
+                    f"{view.capitalize()}, patterns {group}: {line.figures.found} fraudulent "
+                    f"payments detected by {name}, {model.figures.found} by the model."
                 )
         for at, own in enumerate(model.caught):
             better = [
@@ -68,27 +74,37 @@ def _losses(rivals: _Rivals) -> Iterator[str]:
                 if line.caught[at].noticed > own.noticed
             ]
             if better:
-                yield f"{view.capitalize()}, {own.pattern}: of {own.cases} cases, {own.noticed} are noticed by the model, {' and '.join(better)}."
+                yield (
+                    f"{view.capitalize()}, {own.pattern}: of {own.cases} cases, {own.noticed} "
+                    f"detected by the model, {' and '.join(better)}."
+                )
 
 
 def card_of(trained: Trained, source: str, lines: Sequence[Line]) -> str:
-    """Return card.md."""
+    """Return the text of the model card, card.md."""
     return f"""\
-# What this model is
+# Model card
 
-It reads how a payment compares with the past of its payer and its payee, and says how rarely an ordinary payment looks as odd. It knows no names, no
-references and no amounts of money.
+This model compares a payment with the history of its payer and payee. Its score says how rarely a
+legitimate payment looks as anomalous. It uses no names, references or absolute amounts.
 
-**Trained with** {trained.examples} payments, {trained.fraud} of them fraud: {source}. SHA-256 of this data: `{trained.data}`.
+**Training data.** {trained.examples} payments, {trained.fraud} of them fraudulent: {source}.
+SHA-256 of the data: `{trained.data}`.
 
-**How good it is.** People look at the {ALERTS:.1%} of payments that rank highest. Precision: how many of these are fraud. Recall: how much of all fraud is among them. The payments
-are the later days of practice towns that training has not seen; their labels are model-labelled, so these figures compare rankings and promise nothing about real customers.
+**Evaluation.** Officers are assumed to review the {ALERTS:.1%} of payments that rank highest.
+Precision is the share of those payments that are fraudulent. Recall is the share of all fraud that
+they include. The test data is the later days of synthetic towns that were not used in training. Its
+labels are model-labelled, so the figures compare rankings and do not predict results for real
+customers.
 
-Patterns that are *held back* are never shown in training, but their author knew the features. Those *written blind* are never shown either, and their author did not: they
-say most about fraud that nobody has thought of. The supervisor sees all payments. A bank sees those from and to its own accounts, and ranks those that its customers make.
+Patterns that are *held back* were not used in training, but their author knew the features.
+Patterns *written blind* were not used either, and their author did not know the features, so they
+are the best guide to novel fraud. The supervisor sees all payments. A bank sees payments to and
+from its own accounts, and ranks those that its customers make.
 
 {table_of(lines)}
 
-**What it cannot do.** It says that a payment is odd, never that somebody is a thief. It sees one network, and nothing of cash, cards or other networks. An account without a past looks odd
-by itself.
+**Limitations.** A high score means that a payment is unusual; it is not proof of fraud. The model
+sees only this network, and nothing of cash, cards or other networks. An account with no history
+tends to look anomalous for that reason alone.
 """

@@ -1,6 +1,6 @@
-"""What the fraud commands need to know: one frozen dataclass from one TOML file, `fraud.toml`.
+"""Configuration of the fraud commands, loaded from `fraud.toml` into a frozen dataclass.
 
-Unknown fields are errors, and faults are told together. Paths are relative to the file.
+Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
 """
 
 import re
@@ -30,61 +30,77 @@ _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 
 @dataclass(frozen=True, slots=True)
 class FraudConfig:
-    """See the module."""
+    """The settings in `fraud.toml`."""
 
     __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
 
     models: Path = Path("models")
-    """The folder of models, and of who approved them."""
+    """Directory that holds the models and the decision log."""
     books: Path | None = None
-    """The books' books.toml: their database, and the network that they belong to."""
+    """Path to books.toml, which identifies the books database and its network."""
     account: str = ""
-    """The account with the role `score`, 40 hex digits; empty: nothing is signed, and payments are scored afterwards alone."""
+    """The account that has the `score` role, as 40 hex digits. If empty, no scores are signed and
+    payments are scored only after they are ordered.
+    """
     keystore: Path | None = None
-    """Its key's file."""
+    """Keystore file with the key of `account`."""
     password_file: Path | None = None
     listen: str = "127.0.0.1:7692"
-    """Where nodes ask for scores, and `/readyz` and `/metrics` answer, without TLS: whoever reaches it may ask."""
+    """Address that serves score requests, `/readyz` and `/metrics`. It has no TLS or
+    authentication, so any client that can reach it can request scores.
+    """
     notice_from: int = 75
-    """Percent: from this score on a payment stands on the list of work. One ordinary payment in a thousand has 75."""
+    """Score, in percent, at or above which a payment raises a fraud alert. One in a thousand
+    legitimate payments reaches 75.
+    """
     state: Path = Path("state/fraud.state")
-    """Where the service leaves what it knows of accounts, so that it need not read the whole ledger at each start."""
+    """File in which the service saves account history, so that it does not have to read the whole
+    ledger at every start.
+    """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     trusted_until: str = ""
-    """The `last decision` that `fraud models` showed before somebody left or got another key: what was decided up to it stays valid."""
+    """The `last decision` hash that `fraud models` printed before a person left or changed their
+    key. Decisions up to that one remain valid.
+    """
     people: dict[str, str] = field(default_factory=dict)
-    """Who makes and approves models: name → public key, as `tallystick keys new` shows it."""
+    """The staff who may train and approve models. Maps each name to a public key, as printed by
+    `tallystick keys new`.
+    """
 
     @property
     def keys(self) -> dict[str, bytes]:
-        """The people's public keys."""
+        """The public keys in `people`, decoded to bytes."""
         return {name: bytes.fromhex(key) for name, key in self.people.items()}
 
 
 _SETTINGS: Final = tuple(each.name for each in fields(FraudConfig))
 _WANTS: Final = {
-    "listen": 'wants a text such as "127.0.0.1:7692"',
-    "notice_from": "wants a whole score from 1 to 100 percent, such as 75",
+    "listen": 'must be a string such as "127.0.0.1:7692"',
+    "notice_from": "must be an integer percentage from 1 to 100, such as 75",
 }
 
 
 def load_config(path: Path) -> FraudConfig:
-    """Return the configuration in a file; `OperationalError` names every fault of it."""
+    """Load and validate fraud.toml. Raise `OperationalError` listing every problem found."""
     document = _plain(document_in(path))
     people = document.get("people")
     if below := [each for each in _SETTINGS if isinstance(people, dict) and each in people]:
-        raise OperationalError(f"{path}: {', '.join(below)}: settings stand above [people]")
+        raise OperationalError(
+            f"{path}: {', '.join(below)}: move these settings above the [people] section"
+        )
     return settings_from(document, path, FraudConfig, _wrong, _WANTS)
 
 
 def open_ledger(config: FraudConfig) -> Books:
-    """Return the books that fraud.toml names. `OperationalError` if it names none; whoever opens them closes their database."""
+    """Open the books database that fraud.toml refers to; the caller must close it. Raise
+    `OperationalError` if `books` is not set.
+    """
     if config.books is None:
-        raise OperationalError("fraud.toml names no books, so there is no ledger to read")
+        raise OperationalError("`books` is not set in fraud.toml, so there is no ledger to read")
     try:
         settings = load_books(config.books)
     except OperationalError as error:
-        raise OperationalError(f"`books` in fraud.toml has to name the books' books.toml: {error}") from None  # fmt: skip
+        raise OperationalError(f"`books` in fraud.toml must be the path of books.toml: {error}") from None  # fmt: skip
     try:
         genesis = NetworkFile.load(settings.network).genesis
     except BadFile as error:
@@ -93,7 +109,9 @@ def open_ledger(config: FraudConfig) -> Books:
 
 
 def _plain(document: dict[str, Any]) -> dict[str, Any]:
-    """Return the document with what people write in several ways in one: "75 %" as in limits.toml, and hex digits with 0x or in capitals."""
+    """Normalize values that have several accepted spellings: "75 %" as in limits.toml, and hex with
+    a 0x prefix or in upper case.
+    """
 
     def digits(text: object) -> object:
         return text.strip().lower().removeprefix("0x") if isinstance(text, str) else text
@@ -109,22 +127,23 @@ def _plain(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _wrong(config: FraudConfig) -> list[str]:
-    """What no type can say."""
+    """Return the configuration errors that type checking cannot detect."""
     faults = [
-        f"people: the key of {name!r} is not {KEY_BYTES * 2} hex digits that begin with 02 or 03"
+        f"people: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting with 02 or 03"
         for name, key in config.people.items()
         if not _KEY.fullmatch(key)
     ]
     if len(set(config.people.values())) < len(config.people):
         faults.append(
-            "people: two names have the same key, so one person could approve his own model"
+            "people: two names have the same key, which would let one person approve their "
+            "own model"
         )
     if len({bool(config.account), bool(config.keystore), bool(config.password_file)}) > 1:
-        faults.append("account, keystore and password_file belong together")
+        faults.append("account, keystore and password_file must be set together")
     if config.account and not _ACCOUNT.fullmatch(config.account):
-        faults.append("account: is not 40 hex digits")
+        faults.append("account: must be 40 hex digits")
     if not 1 <= config.notice_from <= 100:
-        faults.append(f"notice_from: {config.notice_from} is not a score from 1 to 100 percent")
+        faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
     listen = _LISTEN.fullmatch(config.listen)
     if listen is None or int(listen[3]) > 65_535:
         faults.append(f"listen: {config.listen!r} is not HOST:PORT, such as 127.0.0.1:7692")

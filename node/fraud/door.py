@@ -1,4 +1,4 @@
-"""Where nodes ask for scores, and where people and Prometheus look how the service goes."""
+"""HTTP server of the fraud service: scoring, health checks and metrics."""
 
 from typing import Final
 
@@ -17,10 +17,10 @@ _QUESTION: Final = msgspec.msgpack.Decoder(Question)
 
 
 class Door:
-    """The address."""
+    """The fraud service's HTTP server."""
 
     def __init__(self, progress: Progress, answers: Answers | None, listen: str) -> None:
-        """`answers` None: this service has no key, and signs nothing."""
+        """Create the server. `answers` is None if the service has no signing key."""
         self._progress, self._answers, self._listen = progress, answers, listen
         self._registry = CollectorRegistry()
         self._registry.register(progress)
@@ -32,7 +32,7 @@ class Door:
         return f"http://{self._listen}"
 
     def app(self) -> web.Application:
-        """Return what answers at the address."""
+        """Return the aiohttp application with all routes."""
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
         app.add_routes(
             [
@@ -45,7 +45,7 @@ class Door:
         return app
 
     async def start(self) -> None:
-        """Listen. `OperationalError` if the address cannot be had."""
+        """Start listening. Raise `OperationalError` if the address cannot be bound."""
         self._runner = web.AppRunner(self.app(), access_log=None)
         await self._runner.setup()
         host, _, port = self._listen.rpartition(":")
@@ -59,9 +59,15 @@ class Door:
             await self._runner.cleanup()
 
     async def _asked(self, request: web.Request) -> web.Response:
-        """A `Question` in msgpack; the answer is a list of signed statements, perhaps shorter."""
+        """Handle a msgpack-encoded `Question` and respond with signed attestations, possibly fewer
+        than requested.
+        """
         if self._answers is None or not self._progress.is_level:
-            why = "it reads the past" if self._answers else "fraud.toml names no account and key"
+            why = (
+                "still catching up with the ledger"
+                if self._answers
+                else "no signing account and key are configured in fraud.toml"
+            )
             return web.json_response({"error": why}, status=503)
         try:
             asked = _QUESTION.decode(await request.read())
@@ -77,7 +83,9 @@ class Door:
         return web.json_response({"status": "ok"})
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        """200 while it follows the books, else 503 with the reason."""
+        """Respond with 200 while the service is following the books database, otherwise 503 with
+        the reason.
+        """
         now = self._progress
         document = {"ready": not now.missing, "missing": now.missing, "height": now.height}
         return web.json_response(document, status=503 if now.missing else 200)

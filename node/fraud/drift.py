@@ -1,6 +1,8 @@
-"""Tells when payments no longer look as a model knows them: by their scores, and by how their features are spread.
+"""Detects drift: recent scores or feature distributions that differ from those of the model's
+training data.
 
-Drift changes no model and no score. It tells people that a model should be trained anew, or taken back.
+Drift never changes a model or a score. It tells the operator that the model should be retrained or
+rolled back.
 """
 
 from collections import deque
@@ -15,41 +17,51 @@ from tallystick.node.books.kept.fraud_tables import Drifted
 from tallystick.node.fraud.features import NAMES, Features
 
 LAST: Final = 2_000
-"""Payments that are compared with the model's data."""
+"""Number of recent payments that are compared with the training data."""
 LAST_MIN: Final = 1_000
-"""Of fewer nothing is said: a single shop's morning would be drift."""
+"""Minimum sample size for reporting drift. With fewer payments, one shop's busy morning would look
+like drift.
+"""
 ODD: Final = 5_000
-"""A score that one ordinary payment in a hundred has."""
+"""Score from which a payment is considered anomalous. One in a hundred legitimate payments reaches
+it.
+"""
 ODD_PER_MILLE_MAX: Final = 50
-"""Five times as many odd payments as a model should find."""
+"""Score drift threshold: five times the expected share of anomalous payments."""
 INDEX_MAX: Final = 100
-"""Hundredths of the population stability index. The usual 25 is for a month beside a month; so few payments reach it on every payday."""
+"""Feature drift threshold for the population stability index, in hundredths. The usual value of 25
+is meant for comparing whole months; a sample this small would reach it on every payday.
+"""
 
 WATCHED: Final = {
-    "sent_hour": "payments of one payer within an hour",
-    "sent_day": "payments of one payer within a day",
-    "refused_day": "refused payments of one payer within a day",
-    "new_payees_day": "new payees of one payer within a day",
-    "amount_of_usual": "the amount beside the payer's usual one",
-    "amount_of_limit": "the amount beside the payer's limit",
+    "sent_hour": "payments per payer per hour",
+    "sent_day": "payments per payer per day",
+    "refused_day": "rejected payments per payer per day",
+    "new_payees_day": "new payees per payer per day",
+    "amount_of_usual": "amount relative to the payer's average",
+    "amount_of_limit": "amount relative to the payer's limit",
     "same_amount_day": "repeated amounts",
     "just_below_day": "amounts just below the limit",
-    "payers_day": "accounts that paid the payer within a day",
-    "payee_new_payers_day": "new payers of the payee within a day",
-    "comes_back": "money that goes back where it came from",
+    "payers_day": "accounts paying the payer per day",
+    "payee_new_payers_day": "new payers per payee per day",
+    "comes_back": "funds returning to their source",
 }
-"""Feature → what people call it. Those that grow with an account's age, or follow the day of the month, would always drift."""
+"""The features monitored for drift, with their display names. Features that grow with account age
+or depend on the day of the month are excluded, because they would always drift.
+"""
 _PARTS: Final = (20, 40, 60, 80, 95)
-"""Percentiles at which a feature's values are divided."""
+"""Percentiles that divide a feature's values into bins."""
 _SHARE_MIN: Final = 0.002
-"""Stands in for none, whose logarithm has no end."""
+"""Substitute for the share of an empty bin, to avoid taking the logarithm of zero."""
 
 
 class Shares(Struct, frozen=True, array_like=True):
-    """How one feature is spread."""
+    """Histogram of one feature."""
 
     edges: tuple[int, ...]
-    """Ascending; each is the largest value of a part, and one more part lies above the last."""
+    """Inclusive upper bounds of the bins, in ascending order. One more bin covers all larger
+    values.
+    """
     counts: tuple[int, ...]
 
 
@@ -57,7 +69,7 @@ Spread = dict[str, Shares]
 
 
 def spread_of(rows: Sequence[Features]) -> Spread:
-    """Return how the watched features of these payments are spread. There is at least one."""
+    """Return a histogram of each monitored feature. `rows` must not be empty."""
     found = {}
     for name, values in _columns(rows).items():
         ranked = np.sort(values)
@@ -67,7 +79,9 @@ def spread_of(rows: Sequence[Features]) -> Spread:
 
 
 def drifted(spread: Spread, rows: Sequence[Features]) -> tuple[Drifted, ...]:
-    """Return the features that are spread otherwise in these payments, the worst first."""
+    """Return the features whose distribution in `rows` has drifted from `spread`, largest drift
+    first.
+    """
     if not spread or len(rows) < LAST_MIN:
         return ()
     columns = _columns(rows)
@@ -80,7 +94,7 @@ def drifted(spread: Spread, rows: Sequence[Features]) -> tuple[Drifted, ...]:
 
 
 class Odd:
-    """How many of the last payments a model finds odd."""
+    """Tracks the share of recent payments that a model scores as anomalous."""
 
     def __init__(self) -> None:
         self._last: deque[bool] = deque(maxlen=LAST)
@@ -89,17 +103,17 @@ class Odd:
         return len(self._last)
 
     def see(self, score: int) -> None:
-        """Count a payment."""
+        """Record the score of one payment."""
         self._last.append(score >= ODD)
 
     @property
     def per_mille(self) -> int:
-        """About 10 are usual; 0 while too few payments are known."""
+        """Anomalous payments per thousand. About 10 is normal; 0 while the sample is too small."""
         return sum(self._last) * 1_000 // len(self) if len(self) >= LAST_MIN else 0
 
     @property
     def is_drift(self) -> bool:
-        """Whether far more payments look odd than should."""
+        """Whether the share of anomalous payments exceeds the drift threshold."""
         return self.per_mille > ODD_PER_MILLE_MAX
 
 
@@ -117,6 +131,6 @@ def _counted(values: _Column, edges: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def _index(then: tuple[int, ...], now: tuple[int, ...]) -> int:
-    """Return the population stability index of two spreads, in hundredths."""
+    """Return the population stability index of two histograms, in hundredths."""
     old, new = (np.maximum(np.array(each) / sum(each), _SHARE_MIN) for each in (then, now))
     return round(100 * float(np.sum((new - old) * np.log(new / old))))

@@ -1,4 +1,4 @@
-"""Payments with their features and labels: what models learn from and are judged with."""
+"""Labelled examples for training and evaluating fraud models."""
 
 from collections.abc import Callable, Iterable, Iterator
 
@@ -9,15 +9,17 @@ from tallystick.node.fraud.payments import Labelled, Seen
 
 
 class Example(Struct, frozen=True, array_like=True):
-    """One payment."""
+    """The features and label of one payment."""
 
     time_ms: int
     payer: bytes
     features: Features
     pattern: str
-    """What it is part of; empty: ordinary life."""
+    """The fraud pattern that the payment belongs to, or empty if it is legitimate."""
     is_judged: bool = False
-    """Whether a person has said what it is. There are few of these, so training learns from each."""
+    """Whether an officer assigned the label. Such examples are rare, so training uses all of
+    them.
+    """
 
     @property
     def is_fraud(self) -> bool:
@@ -27,7 +29,9 @@ class Example(Struct, frozen=True, array_like=True):
 def examples_of(
     days: Iterable[Labelled], sees: Callable[[Seen], bool] = lambda _: True
 ) -> Iterator[Example]:
-    """Yield an example for each payment in ledger order, as the stream would have seen it. `sees`: which payments there are for the viewer."""
+    """Yield an example for each payment in ledger order, with the features that the live service
+    would compute. `sees` selects the payments visible to the observer.
+    """
     memory = Memory()
     for each in days:
         payment = each.payment

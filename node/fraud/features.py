@@ -1,9 +1,12 @@
-"""Turns a payment into whole numbers that say how it compares with the past of both its accounts.
+"""Computes integer features that compare a payment with the history of its payer and payee.
 
-One implementation serves the stream, training and replay. Its only inputs are payments in ledger order and the time of blocks, so whoever has seen the
-same payments gets the same numbers, wherever the stream was cut or the process began anew (`Memory.dump`).
-Features compare amounts with the account's own past and its limit, never with a sum of money: so they mean the same in every asset, and no model
-can learn an amount by heart. Not here: what is suspicious (`models`).
+Live scoring, training and replay share this implementation. Its only inputs are payments in ledger
+order and block times, so the same payments always yield the same features, regardless of batching
+or restarts (see `Memory.dump`).
+
+Amounts are compared with the account's own history and limit, never with a fixed sum. Features
+therefore mean the same in every asset, and a model cannot memorize amounts. Deciding what is
+suspicious is left to `node.fraud.models`.
 """
 
 from collections import OrderedDict
@@ -27,65 +30,69 @@ from tallystick.node.fraud.remembering import (
 )
 
 VERSION: Final = 1
-"""Of the features: a model reads only those that it was trained with."""
+"""Version of the feature set. A model can be used only with the version that it was trained on."""
 
 UNKNOWN: Final = -1
-"""There is nothing to compare with."""
+"""Feature value used when there is no history to compare with."""
 PERCENT_MAX: Final = 100_000
-"""A thousand times as much, or more."""
+"""Cap on percentage features: a ratio of 1,000 or more."""
 FORGOTTEN_MS: Final = 93 * DAY_MS
-"""An account that was silent for so long is new again."""
+"""An account that has been inactive for this long is treated as new."""
 PASTS_MAX: Final = 2_000_000
-"""Accounts that are remembered at once, counted for each asset; who was silent longest is forgotten first."""
+"""Maximum number of (account, asset) histories in memory. The longest inactive is evicted first."""
 JUST_BELOW_PERCENT: Final = 90
-"""From this part of the limit on, a payment is "just below" it."""
+"""A payment of at least this percentage of the limit counts as "just below" the limit."""
 
 
 class Features(Struct, frozen=True, array_like=True, gc=False):
-    """One payment. "Day" is the last 24 hours, "month" the 30 days before today; none counts the payment itself unless it says so."""
+    """The features of one payment. "Day" means the last 24 hours and "month" the 30 days before
+    today. The payment itself is excluded unless stated otherwise.
+    """
 
     sent_hour: int
-    """Payments that the payer made within the last hour, 32 at most."""
+    """Number of payments that the payer made in the last hour, capped at 32."""
     sent_day: int
     sent_usual: int
-    """Payments that he made on 100 days of the month before."""
+    """The payer's payment rate in the previous month, in payments per 100 days."""
     refused_day: int
     payees_day: int
-    """Different payees of the day."""
+    """Number of distinct payees in the last day."""
     new_payees_hour: int
-    """Of his last 32 payments, those of the last hour to somebody new."""
+    """Number of payments to new payees in the last hour, among the payer's last 32 payments."""
     new_payees_day: int
     new_payees_month: int
     payee_known_days: int
-    """Since he first paid this payee; `UNKNOWN` for a new one."""
+    """Days since the payer first paid this payee, or `UNKNOWN` for a new payee."""
     amount_of_usual: int
-    """Percent of his average payment in the month before."""
+    """The amount as a percentage of the payer's average payment in the previous month."""
     amount_of_greatest: int
-    """Percent of his largest payment in the month before."""
+    """The amount as a percentage of the payer's largest payment in the previous month."""
     amount_of_limit: int
-    """Percent of what one payment may carry."""
+    """The amount as a percentage of the per-payment limit."""
     just_below_day: int
-    """Of his last 32 payments and this one, those of the day that stayed just below the limit."""
+    """Number of payments just below the limit in the last day, among this one and the payer's last
+    32.
+    """
     same_amount_day: int
-    """Of his last 32 payments, those of the day with exactly this amount."""
+    """Number of payments of exactly this amount in the last day, among the payer's last 32."""
     passed_on: int
-    """What left him in the day, this payment included, as percent of what came in."""
+    """The payer's outflow in the last day, including this payment, as a percentage of inflow."""
     minutes_since_got: int
-    """Since somebody last paid him; `UNKNOWN`: nobody did."""
+    """Minutes since the payer last received a payment, or `UNKNOWN` if they never have."""
     payers_day: int
-    """Different accounts that paid him in the day."""
+    """Number of distinct accounts that paid the payer in the last day."""
     payer_days: int
-    """Since his account was first seen."""
+    """Days since the payer's account was first seen."""
     silent_days: int
-    """Since he last paid; `UNKNOWN`: he never did."""
+    """Days since the payer's last payment, or `UNKNOWN` if there was none."""
     payee_payers_day: int
-    """Different accounts that paid the payee in the day."""
+    """Number of distinct accounts that paid the payee in the last day."""
     payee_new_payers_day: int
     payee_payees_day: int
     payee_passed_on: int
-    """What left the payee in the day as percent of what came in."""
+    """The payee's outflow in the last day as a percentage of inflow."""
     payee_days: int
-    """Since the payee's account was first seen; `UNKNOWN`: just now."""
+    """Days since the payee's account was first seen, or `UNKNOWN` if it is new."""
     comes_back: int
     """1 if the payee has paid the payer in the last day, else 0."""
 
@@ -94,23 +101,25 @@ NAMES: Final = Features.__struct_fields__
 
 
 class Memory:
-    """The past of all accounts, up to one place on the ledger."""
+    """The payment history of all accounts, up to one ledger position."""
 
     def __init__(self) -> None:
         self.position = -1
-        """Of the last payment that was taken in."""
+        """Position of the last recorded payment."""
         self.time_ms = 0
         self._pasts: OrderedDict[bytes, Past] = OrderedDict()
-        """By account and asset; who did something last stands last."""
+        """Histories by account and asset, with the most recently active last."""
 
     def __len__(self) -> int:
         return len(self._pasts)
 
     def features(self, payment: Seen) -> Features:
-        """Compare a payment with all that was taken in before. It need not be ordered yet."""
+        """Compute a payment's features from the history recorded so far. The payment does not have
+        to be ordered yet.
+        """
         invariant(
             payment.time_ms >= self.time_ms,
-            "time runs backwards",
+            "payment is older than the last recorded payment",
             now=payment.time_ms,
             before=self.time_ms,
         )
@@ -119,10 +128,10 @@ class Memory:
         return _compare(payment, payer, payee)
 
     def take(self, payment: Seen) -> None:
-        """Remember a payment. They come in ledger order, each once."""
+        """Add a payment to the history. Payments must be added exactly once, in ledger order."""
         invariant(
             payment.position > self.position,
-            "a payment came twice",
+            "payment was recorded twice or out of order",
             now=payment.position,
             before=self.position,
         )
@@ -130,12 +139,14 @@ class Memory:
         payer = self._touched(payment.payer, payment)
         if payment.went.is_new:
             _take_order(payment, payer)
-        if payment.went.moves_money:  # else the payee may be anything that somebody typed
+        if payment.went.moves_money:  # otherwise the payee may not even exist
             _take_money(payment, payer, self._touched(payment.payee, payment))
         self._forget()
 
     def part(self, payment: Seen) -> "Memory":
-        """Return a memory of this payment's payer alone, which may take in payments without changing this one."""
+        """Return a copy of the payer's history, to which payments can be added without affecting
+        this object.
+        """
         found = Memory()
         found.position, found.time_ms = self.position, self.time_ms
         past = self._past(payment.payer, payment)
@@ -144,30 +155,33 @@ class Memory:
         return found
 
     def features_after(self, part: "Memory", payment: Seen) -> Features:
-        """As `features`, with the payer's past as `part` has it."""
+        """Compute features like `features`, but take the payer's history from `part`."""
         return _compare(
             payment, part._past(payment.payer, payment), self._past(payment.payee, payment)
         )
 
     def forget_payee(self, payment: Seen) -> None:
-        """Keep a `part` to its payer, after it has taken in this payment."""
+        """Drop the payee's history, so that a copy made by `part` holds only the payer."""
         if payment.payee != payment.payer:
             self._pasts.pop(_key(payment.payee, payment), None)
 
     def dump(self) -> bytes:
-        """Return everything, for `restored`."""
+        """Serialize the history for `restored`."""
         return _ENCODER.encode(_Dump(VERSION, self.position, self.time_ms, dict(self._pasts)))
 
     @classmethod
     def restored(cls, dumped: bytes) -> "Memory":
-        """Return the memory that was dumped. `OperationalError` for what is none, or is of other features: then read the ledger again."""
+        """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or has
+        another feature version; the caller must then reread the ledger.
+        """
         try:
             dump = _DECODER.decode(dumped)
         except msgspec.DecodeError as error:
-            raise OperationalError(f"this is no memory of payments ({error})") from None
+            raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         if dump.version != VERSION:
             raise OperationalError(
-                f"this memory is of features {dump.version}, and these are {VERSION}"
+                f"the saved payment history has feature version {dump.version}, but this "
+                f"release uses version {VERSION}"
             )
         memory = cls()
         memory.position, memory.time_ms = dump.position, dump.time_ms
@@ -187,7 +201,7 @@ class Memory:
         return past
 
     def _forget(self) -> None:
-        """Drop whom `_past` would not find any more, and who is too many."""
+        """Evict histories that have expired or that exceed `PASTS_MAX`."""
         while True:
             key = next(iter(self._pasts))
             is_old = self.time_ms - self._pasts[key].last_ms > FORGOTTEN_MS
@@ -212,7 +226,9 @@ _DECODER: Final = msgspec.msgpack.Decoder(_Dump)
 
 
 def _take_order(payment: Seen, payer: Past) -> None:
-    """The payer asked for it, however it went. Only a payee whom the rules let him pay is known from then on."""
+    """Record a payment attempt in the payer's history, whatever its outcome. The payee becomes
+    known only if the payment was not rejected.
+    """
     hour, day = payer.buckets_at(payment.time_ms)
     is_refused = payment.went is Went.REFUSED
     is_new = (
@@ -242,7 +258,7 @@ def _take_money(payment: Seen, payer: Past, payee: Past) -> None:
 
 
 _NONE: Final = Past(0, 0)
-"""Of an account that was never seen. Nobody writes into it."""
+"""Empty history for accounts that have never been seen. Must not be modified."""
 
 
 def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
@@ -285,7 +301,7 @@ def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
 
 
 def _is_just_below(payment: Seen) -> bool:
-    """At the limit counts, above it does not."""
+    """Return whether the amount is at or slightly below the per-payment limit."""
     limit, amount = payment.limit_minor, payment.amount_minor
     return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT
 

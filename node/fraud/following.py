@@ -1,7 +1,8 @@
-"""Follows the books: scores each payment that was ordered, and records what it has seen.
+"""Follows the books database, scores each ordered payment, and records the results.
 
-Decided here: how much is done between two answers to nodes, and that the stream gives way where processors are scarce. Payments settle without this process, so
-it must never take the time that nodes need; it falls behind, says so, and catches up later.
+This module limits how much work is done between two score requests, and backs off when CPU is
+scarce. Payments settle without the fraud service, so it must never take CPU time that nodes need.
+Instead it falls behind, reports the lag, and catches up later.
 """
 
 import asyncio
@@ -26,23 +27,25 @@ from tallystick.node.fraud.source import news_after
 from tallystick.node.fraud.watch import Watch
 
 PAYMENTS_MAX: Final = 500
-"""Read at once."""
+"""Maximum number of payments per database read."""
 SLICE: Final = 10
-"""Payments that are taken in while somebody who asks may have to wait: a millisecond."""
+"""Number of payments processed before yielding to score requests; about one millisecond of work."""
 LOOK_S: Final = 0.1
-"""Between two looks into the books when there was nothing more."""
+"""Polling interval when the books database has no new payments."""
 AGAIN_S: Final = 1.0
-"""Before the next attempt at books that do not answer."""
+"""Retry delay when the books database is unavailable."""
 WRITE_S: Final = 1.0
-"""Between two transactions that record something."""
+"""Minimum interval between two database writes."""
 GIVES_WAY: Final = 5
-"""After it had to wait for a processor, the stream rests so many times as long as it waited, or worked if that is less."""
+"""Back-off factor. After waiting for the CPU, the stream sleeps for this multiple of the wait time,
+or of its work time if that is shorter.
+"""
 
 log = structlog.get_logger("fraud")
 
 
 class Stream:
-    """One reader of the books."""
+    """Reads payments from the books database in ledger order and scores them."""
 
     def __init__(
         self, books: Books, watch: Watch, record: Record, answers: Answers | None = None
@@ -55,7 +58,7 @@ class Stream:
         self._rest_s = 0.0
 
     async def follow(self) -> None:
-        """Take in what the books learn, for ever."""
+        """Process new payments from the books database until cancelled."""
         while True:
             try:
                 is_all = await self.read_on()
@@ -72,7 +75,7 @@ class Stream:
                 await asyncio.sleep(self._rest_s)
 
     async def read_on(self) -> bool:
-        """Take in the next payments. Returns whether that was all."""
+        """Process the next batch of payments, and return whether the stream has caught up."""
         read = await self._books.ask(news_after, self._until, PAYMENTS_MAX)
         if read is None:
             self.progress.is_level = True
@@ -93,7 +96,9 @@ class Stream:
         return read.is_level
 
     async def write(self) -> None:
-        """Record all that was seen, and how it goes. `OperationalError` if the database does not take it; nothing is lost then."""
+        """Write pending results and the service's health to the database. If that fails, raise
+        `OperationalError` and keep the results for a retry.
+        """
         while self._record.explain():  # noqa: ASYNC110  # whoever asks gets his turn in between
             await asyncio.sleep(0)
         health = self._health()
@@ -122,7 +127,9 @@ class Stream:
         return time.monotonic() - self._written_s >= (WRITE_S if has_news else TOLD_S / 2)
 
     async def _written_at_last(self) -> None:
-        """Wait until the database takes what is not recorded yet: to read on meanwhile would fill the memory."""
+        """Retry writing the pending results until it succeeds. Reading more payments in the
+        meantime would use unbounded memory.
+        """
         while True:
             await asyncio.sleep(AGAIN_S)
             try:
@@ -131,7 +138,7 @@ class Stream:
                 self.progress.waits = str(error)
 
     def _health(self) -> Health:
-        """Return how it goes, and log drift when it begins."""
+        """Return the service's current health, and log a warning when drift begins."""
         watch, before = self.watch, self.progress.health
         now = self.progress.health = Health(
             height=self.progress.height,

@@ -1,8 +1,12 @@
-"""Says how good a ranking of payments is, and has the rankings that a model is compared with: rules alone, and the amount alone.
+"""Measures how well a ranking of payments detects fraud, and defines the baseline rankings: rules
+only, and amount only.
 
-A person can look at about half a percent of all payments. So the question is: of the `ALERTS` payments that each ranks highest, how many are fraud
-(precision), and how much of all fraud is among them (recall). Each bank has its own alerts (`views`).
-Whoever ranks by rules gets the common ones of the field (`RULES`). In every ranking, ties go to the larger amount, and then by lot.
+Officers can review about 0.5 % of all payments (`ALERTS`). Precision is the share of these
+top-ranked payments that are fraudulent, and recall is the share of all fraud that they include.
+Each bank has its own alert budget (`node.fraud.views`).
+
+The rule baseline uses rules that are common in the industry (`RULES`). Every ranking breaks ties by
+the larger amount, and then pseudo-randomly.
 """
 
 from collections import defaultdict
@@ -18,41 +22,41 @@ from tallystick.node.fraud.features import Features
 from tallystick.node.fraud.views import View, supervisor
 
 ALERTS: Final = 0.005
-"""The part of all payments that people look at."""
+"""The fraction of all payments that officers review."""
 
 
 class Figures(Struct, frozen=True):
-    """How good a ranking is."""
+    """Precision and recall of a ranking, with the underlying counts."""
 
     payments: int
     fraud: int
     alerts: int
     found: int
-    """Alerts that are fraud."""
+    """Number of alerts that are true positives."""
     precision: int
-    """In whole percent, as is recall."""
+    """A rounded percentage, like `recall`."""
     recall: int
 
 
 def figures_of(payments: int, fraud: int, alerts: int, found: int) -> Figures:
-    """Return the figures for these counts."""
+    """Compute precision and recall from these counts."""
     return Figures(payments, fraud, alerts, found, percent(found, alerts), percent(found, fraud))
 
 
 def percent(part: int, whole: int) -> int:
-    """Return the nearest whole percent; 0 of nothing."""
+    """Return `part` as a rounded percentage of `whole`, or 0 if `whole` is 0."""
     return (part * 200 + whole) // (whole * 2) if whole else 0
 
 
 Rank = Callable[[Sequence[Features]], Sequence[int]]
-"""Features → how odd each payment is; only the order counts."""
+"""Maps features to an anomaly value for each payment. Only the order of the values matters."""
 
 Mark = tuple[int, int, int]
-"""Where a payment stands: what the ranking says, its amount, its lot."""
+"""A payment's sort key: its ranking value, its amount, and a pseudo-random tie-breaker."""
 
 
 def marks_of(examples: Sequence[Example], rank: Rank) -> list[Mark]:
-    """Return where each payment stands; the higher, the sooner somebody looks at it."""
+    """Return the sort key of each payment. Payments with higher keys are reviewed first."""
     said = rank([each.features for each in examples])
     return [
         (odd, each.features.amount_of_limit, crc32(b"%d%b" % (each.time_ms, each.payer)))
@@ -61,7 +65,9 @@ def marks_of(examples: Sequence[Example], rank: Rank) -> list[Mark]:
 
 
 def alerts_among(marks: Sequence[Mark], banks: Iterable[int]) -> list[int]:
-    """Return the places of the payments that people look at: of each bank's, those with the highest marks, and at least one."""
+    """Return the indexes of the payments that raise alerts: each bank's highest-ranked payments,
+    and at least one per bank.
+    """
     places: defaultdict[int, list[int]] = defaultdict(list)
     for at, bank in enumerate(banks):
         places[bank].append(at)
@@ -73,7 +79,7 @@ def alerts_among(marks: Sequence[Mark], banks: Iterable[int]) -> list[int]:
 
 
 def judged(examples: Sequence[Example], rank: Rank, view: View = supervisor) -> Figures:
-    """Return the figures of a ranking."""
+    """Return the precision and recall of a ranking on these examples."""
     alerts = alerts_among(marks_of(examples, rank), (view(each.payer) for each in examples))
     fraud = sum(each.is_fraud for each in examples)
     return figures_of(
@@ -91,15 +97,19 @@ RULES: Final[tuple[Callable[[Features], bool], ...]] = (
     lambda seen: seen.silent_days >= 30 and seen.amount_of_limit >= 50,
     lambda seen: seen.payee_known_days < 0 and seen.amount_of_limit >= 50,
 )
-"""A jump in speed, many new payees, parts below the limit, money that passes through, a sleeper, a large sum to somebody new. They are set so that shops
-and employers seldom meet them."""
+"""The baseline rules: a velocity spike, many new payees, structuring below the limit, pass-through
+of funds, a dormant account, and a large payment to a new payee. The thresholds are set so that
+shops and employers rarely trigger them.
+"""
 
 
 def by_rules(rows: Sequence[Features]) -> list[int]:
-    """Rank by how many rules object."""
+    """Rank payments by the number of baseline rules that they trigger."""
     return [sum(rule(row) for rule in RULES) for row in rows]
 
 
 def by_amount(rows: Sequence[Features]) -> list[int]:
-    """Rank by the amount alone, as a part of the payer's limit: what a generator that gives its labels away would be found out by."""
+    """Rank payments by amount relative to the payer's limit. This baseline exposes a data generator
+    whose amounts leak the labels.
+    """
     return [row.amount_of_limit for row in rows]

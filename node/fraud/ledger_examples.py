@@ -1,7 +1,9 @@
-"""Examples from a real ledger: the payments that the books know, with what people have said of them.
+"""Builds training examples from real payments in the books database, labelled with officers'
+dispositions.
 
-A payment that nobody has noticed counts as ordinary. What was noticed and not judged is not known, and is left out with all else of its payer's day. No bank has more say than
-all others together, so none can teach the next model what it likes.
+A payment that raised no alert is labelled legitimate. An alert without a disposition has no label,
+so it is excluded along with the payer's other payments of that day. No bank contributes more
+dispositions than all others combined, so a single bank cannot poison the next model.
 """
 
 from collections import Counter, deque
@@ -23,22 +25,28 @@ from tallystick.node.fraud.source import all_payments
 
 JUDGED: Final = "fraud, as a person has said"
 EXAMPLES_MAX: Final = 1_000_000
-"""The newest payments that count as ordinary; those that people have judged count however old they are."""
+"""Maximum number of unreviewed payments used; the newest are kept. Reviewed payments are used
+regardless of age.
+"""
 SAY_MIN: Final = 200
-"""So many of a bank's verdicts count even where no other bank has given any."""
+"""Number of a bank's dispositions that are used even if no other bank has recorded any."""
 _TOGETHER: Final = 5_000
 
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """What is known of noticed payments, by position."""
+    """The labels of payments that raised alerts, by ledger position."""
 
     is_fraud: dict[int, bool]
     unknown: frozenset[int]
 
 
 def said(look: Look) -> Said:
-    """Return what people have said. The supervisor's word counts before the bank's; without a word, to deny a noticed payment says fraud, and to let it go says none."""
+    """Return the labels that officers have assigned to payments.
+
+    The supervisor's disposition overrides the bank's. If there is no disposition, a flagged payment
+    that was denied is labelled fraud, and one that was released is labelled legitimate.
+    """
     if not has_tables(look.connection):
         return Said({}, frozenset())
     notices, waits, ends = NOTICES.c, look.tables.waits.c, look.tables.payments.c
@@ -57,7 +65,9 @@ def said(look: Look) -> Said:
 
 
 def _within_their_say(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
-    """Return the newest verdicts of each bank, as many as all others have given, and all of the supervisor."""
+    """Keep all of the supervisor's dispositions, and each bank's newest ones up to the combined
+    count of all others (at least `SAY_MIN`).
+    """
     given, taken, found = Counter(house for house, _ in words.values()), Counter[int](), {}
     for position in sorted(words, reverse=True):
         house, is_fraud = words[position]
@@ -68,7 +78,7 @@ def _within_their_say(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
 
 
 async def examples_in(books: Books) -> list[Example]:
-    """Return the examples of the ledger, in the order of time."""
+    """Return training examples for the payments on the ledger, in chronological order."""
     known, memory = await books.ask(said), Memory()
     judged: list[Example] = []
     others: deque[Example] = deque(maxlen=EXAMPLES_MAX)
@@ -87,7 +97,9 @@ async def examples_in(books: Books) -> list[Example]:
 
 
 def together(practised: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
-    """Return both in one order of time, in which the ledger's begin and end with the practice days: so training keeps back the last quarter of each."""
+    """Interleave synthetic and ledger examples over the same time span, so that training holds out
+    the last quarter of each set.
+    """
     moved = (
         replace(each, time_ms=practised[at * len(practised) // len(ledger)].time_ms)
         for at, each in enumerate(ledger)

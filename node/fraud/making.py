@@ -1,6 +1,7 @@
-"""Makes a model: gathers examples, trains, judges, and writes the folder with its card.
+"""Builds a model: generates examples, trains and evaluates the model, and writes its directory and
+model card.
 
-Not here: how towns and cases are played for the figures (`trials`), and how these are put into words (`card`).
+The evaluation itself is in `node.fraud.trials`, and its formatting in `node.fraud.card`.
 """
 
 from collections.abc import Sequence
@@ -24,13 +25,15 @@ from tallystick.node.fraud.watch import Watch
 __all__ = ["JUDGED_SEED", "Line", "Size", "judge", "make_model", "practised", "table_of"]
 
 JUDGED_SEED: Final = 1_000_000
-"""Training takes seeds below it."""
+"""The first seed reserved for evaluation. Training uses lower seeds."""
 TREES_DAYS_MIN: Final = 4_000
-"""Days times people of a town's past: the half-space trees give no score before some 2,000 payments."""
+"""Minimum history, in person-days, for evaluating the half-space trees. They need about 2,000
+payments before they produce scores.
+"""
 
 
 class Size(Struct, frozen=True):
-    """How much practice there is."""
+    """The size of a synthetic data set."""
 
     days: int = 30
     people: int = 600
@@ -38,9 +41,9 @@ class Size(Struct, frozen=True):
 
 
 def practised(size: Size, seed: int) -> list[Example]:
-    """Return the examples of some towns, in the order of time."""
+    """Generate training examples from synthetic towns, in chronological order."""
     if seed + size.towns > JUDGED_SEED:
-        raise ValueError("these seeds are for judging")
+        raise ValueError("these seeds are reserved for evaluation; choose a lower seed")
     found = [
         example
         for town in range(size.towns)
@@ -50,9 +53,11 @@ def practised(size: Size, seed: int) -> list[Example]:
 
 
 def make_model(models: Path, examples: Sequence[Example], source: str, size: Size) -> str:
-    """Train, judge and save. Returns the model's name; `OperationalError` if the examples are too few.
+    """Train, evaluate and save a model, and return its name. Raise `OperationalError` if there are
+    too few examples.
 
-    More practice than the usual is judged in towns of the usual size, so that the cards of two models can be compared.
+    Evaluation never uses more than the default data set size, so that model cards remain
+    comparable.
     """
     trained = train(examples)
     usual = Size()
@@ -67,12 +72,14 @@ def make_model(models: Path, examples: Sequence[Example], source: str, size: Siz
 
 
 def judge(model: TrainedTrees, size: Size, seed: int = JUDGED_SEED) -> list[Line]:
-    """Return the figures of a model, of rules alone, of the amount alone, and of the half-space trees if the towns are large enough for them."""
+    """Evaluate a model against the rule and amount baselines, and against the half-space trees if
+    the data set is large enough for them.
+    """
     return _judged(model, size, seed, with_trees=size.days * size.people >= TREES_DAYS_MIN)
 
 
 def _judged(model: TrainedTrees, size: Size, seed: int, *, with_trees: bool) -> list[Line]:
-    """No two seeds share a town, and none shares one with training."""
+    """Run the evaluation on towns that are unique to `seed` and never used in training."""
 
     def rankings_in(stage: Stage) -> dict[str, Rank]:
         fixed: dict[str, Rank] = {MODEL: model.scores, RULES: by_rules, AMOUNT: by_amount}
@@ -83,7 +90,9 @@ def _judged(model: TrainedTrees, size: Size, seed: int, *, with_trees: bool) -> 
 
 
 def trees_of(stage: Stage) -> Rank:
-    """Return the ranking of the half-space trees as they are when they have watched the town's past. They learn nothing of the judged days."""
+    """Return a ranking by half-space trees that were trained on the town's history only, not on the
+    evaluation period.
+    """
     watch = Watch()
     for each in stage.life:
         if each.payment.time_ms < stage.judged_from_ms:

@@ -1,4 +1,6 @@
-"""One outcome of a payment as features know it: who, what, when, how it went. No names, no references, no personal data."""
+"""The payment record from which features are computed: accounts, amount, time and outcome. It
+contains no names, references or other personal data.
+"""
 
 from enum import IntEnum
 from typing import Final
@@ -9,20 +11,22 @@ NO_LIMIT: Final = 0
 
 
 class Went(IntEnum):
-    """What an outcome means for the two accounts."""
+    """A payment's outcome, as it affects the history of the two accounts."""
 
     SETTLED = 1
-    """It was ordered, and the money moved."""
+    """The payment was ordered and settled."""
     WAITS = 2
-    """It was ordered, and how it ends is not known yet."""
+    """The payment was ordered and its final outcome is pending."""
     REFUSED = 3
-    """It was ordered, and a rule or the balance said no."""
+    """The payment was ordered and rejected, by a rule or for insufficient funds."""
     LET_GO = 4
-    """It had waited, and the money moved."""
+    """A previously pending payment was released and settled."""
 
     @property
     def is_new(self) -> bool:
-        """Whether the payment was ordered here; else it ends what an earlier outcome began."""
+        """Whether this is the payment's first outcome, rather than the resolution of a pending
+        one.
+        """
         return self is not Went.LET_GO
 
     @property
@@ -31,31 +35,33 @@ class Went(IntEnum):
 
 
 class Seen(Struct, frozen=True, array_like=True, gc=False):
-    """A payment in ledger order."""
+    """One payment outcome on the ledger, as input to the fraud features."""
 
     position: int
-    """Its place in the books, as one number (`node.books.places`)."""
+    """The ledger position, encoded as one integer (`node.books.places`)."""
     time_ms: int
-    """Of its block."""
+    """The time of the payment's block."""
     payer: bytes
     payee: bytes
     asset: str
     amount_minor: int
     went: Went
     limit_minor: int = NO_LIMIT
-    """What the payer might send in one payment then (rule R01); `NO_LIMIT`: no rule says."""
+    """The payer's per-payment limit at that time (rule R01), or `NO_LIMIT`."""
     bank: int = 0
-    """The payer's."""
+    """The payer's bank."""
     digest_end: int = 0
-    """The last 8 bytes of its digest, as the books keep them: by them a payment is known that was scored before it was ordered."""
+    """The last 8 bytes of the transaction digest, as stored in the books database. Used to
+    recognize a payment that was scored before it was ordered.
+    """
 
 
 class Labelled(Struct, frozen=True, gc=False):
-    """A payment, and what it is part of."""
+    """A payment with its fraud label."""
 
     payment: Seen
     pattern: str
-    """What kind of fraud; empty: ordinary life, as far as anybody knows."""
+    """The fraud pattern, or empty if the payment is believed to be legitimate."""
 
     @property
     def is_fraud(self) -> bool:

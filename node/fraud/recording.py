@@ -1,7 +1,8 @@
-"""Writes what the service has seen into the books' store: notices for the list of work, the digest of all scores for a replay, and how it goes.
+"""Writes the fraud service's results to the books database: fraud alerts, score digests for replay,
+and service health.
 
-Notices and the place up to which payments are scored stand in one transaction. So after any crash the service goes on where it was: no payment is noticed twice,
-and none is left out.
+Alerts and the position up to which payments have been scored are written in one transaction. After
+a crash the service resumes from that position, so no alert is duplicated or missed.
 """
 
 from collections import Counter
@@ -21,19 +22,27 @@ from tallystick.node.fraud.source import BEFORE_ALL
 from tallystick.node.fraud.watch import Scored
 
 STRETCH_MAX: Final = 100_000
-"""Payments under one digest: a replay that differs says between which places."""
+"""Maximum number of payments covered by one digest. This lets a replay narrow a mismatch down to a
+range of positions.
+"""
 HOURLY_MAX: Final = 20
-"""Notices of one payer in an hour, beside those of payments that wait: more tell an officer nothing new."""
+"""Maximum number of alerts per payer per hour, not counting held payments. More would give an
+officer no new information.
+"""
 _TOGETHER: Final = 500
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class SetBack(Exception):
-    """The database has lost what was recorded: it was restored from a copy, or its server has failed over."""
+    """Raised when the database has lost recorded scores, for example after a restore from backup or
+    a failover.
+    """
 
 
 class Stretch(Struct, frozen=True):
-    """A row of `fraud_tables.STRETCHES`."""
+    """The digest of the scores that one model gave to a range of payments; a row of
+    `fraud_tables.STRETCHES`.
+    """
 
     after: int
     until: int
@@ -43,7 +52,9 @@ class Stretch(Struct, frozen=True):
 
 
 class Tally:
-    """The digest of the features and scores that one model gives from a place on."""
+    """Accumulates a digest of the features and scores from one model, starting after a given
+    position.
+    """
 
     def __init__(self, after: int, model: bytes) -> None:
         self.after = self.until = after
@@ -52,22 +63,24 @@ class Tally:
         self._digest = sha256()
 
     def add(self, scores: Iterable[Scored], until: int) -> None:
-        """Count all scores up to this position."""
+        """Add scores to the digest and advance its end position to `until`."""
         for each in scores:
             self._digest.update(_ENCODER.encode((each.payment.position, each.features, each.score)))
             self.payments += 1
         self.until = until
 
     def stretch(self) -> Stretch:
-        """Return what is counted so far."""
+        """Return the range and digest accumulated so far."""
         return Stretch(self.after, self.until, self.model, self.payments, self._digest.digest())
 
 
 class Record:
-    """What is still to be written."""
+    """Alerts and score digests that have not yet been written to the database."""
 
     def __init__(self, until: int, high_from: int) -> None:
-        """`until`: payments up to this position were scored before. `high_from`: basis points."""
+        """Create an empty buffer. Payments up to position `until` are already scored. `high_from`
+        is the alert threshold in basis points.
+        """
         self.until = self.written_until = until
         self.notices: list[dict[str, Any]] = []
         self.stretches: dict[int, Stretch] = {}
@@ -78,7 +91,7 @@ class Record:
         self._in_hour = Counter[bytes]()
 
     def count(self, scores: Sequence[Scored], model: bytes, until: int) -> None:
-        """Count the scores that a model gave up to this position."""
+        """Add the scores that `model` gave up to position `until` to the current digest."""
         tally = self._tally
         if tally is None or tally.model != model or tally.payments >= STRETCH_MAX:
             tally = self._tally = Tally(self.until, model)
@@ -87,14 +100,18 @@ class Record:
         self.stretches[tally.after] = tally.stretch()
 
     def notice(self, payment: Seen, scored: Scored) -> bool:
-        """Keep a notice if the payment waits or its score is high. Returns whether it is high."""
+        """Queue an alert if the payment is held or its score is high. Return whether the score is
+        high.
+        """
         is_high = scored.score >= self._high_from
         if payment.went is Went.WAITS or (is_high and self._has_room(payment)):
             self._unexplained.append((payment, scored))
         return is_high
 
     def explain(self) -> bool:
-        """Find the reasons of one notice, which takes as long as ten scores. Returns False once all are ready to be written."""
+        """Compute the reasons for one queued alert, which costs as much as ten scores. Return False
+        if none were left.
+        """
         if not self._unexplained:
             return False
         payment, scored = self._unexplained.pop()
@@ -111,7 +128,7 @@ class Record:
         return True
 
     def written(self) -> None:
-        """Forget what `write` has been given."""
+        """Clear the buffer after a successful `write`."""
         self.notices, self.stretches, self.written_until = [], {}, self.until
 
     def _has_room(self, payment: Seen) -> bool:
@@ -122,9 +139,12 @@ class Record:
 
 
 def write(connection: Connection, record: Record, health: Health, now_ms: int) -> None:
-    """Write all of it. Written twice is written once, and a notice that somebody may have read stays as it is.
+    """Write the buffered alerts, score digests and health. The write is idempotent, and existing
+    alerts are never changed because an officer may have read them.
 
-    `SetBack` if what was written before is gone: to go on would leave these payments without notices for good.
+    Raises:
+        SetBack: Earlier results are missing from the database. Continuing would leave those
+            payments permanently without alerts.
     """
     if recorded_until(connection) < record.written_until:
         raise SetBack
@@ -144,13 +164,15 @@ def write(connection: Connection, record: Record, health: Health, now_ms: int) -
 
 
 def recorded_until(connection: Connection) -> int:
-    """Return the position up to which payments were scored."""
+    """Return the position up to which scores have been recorded."""
     found = connection.scalar(select(func.max(STRETCHES.c.until)))
     return BEFORE_ALL if found is None else int(found)
 
 
 def stretches(connection: Connection) -> list[Stretch]:
-    """Return all, in ledger order. They overlap where two services ran at once."""
+    """Return all recorded score digests in ledger order. Their ranges overlap if two services ran
+    at the same time.
+    """
     if not has_tables(connection):
         return []
     return [Stretch(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip

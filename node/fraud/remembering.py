@@ -1,8 +1,9 @@
-"""What is remembered of one account in one asset: sums by hour and day, the last payments, and whom it deals with.
+"""The history of one account in one asset: hourly and daily totals, recent payments, and
+counterparties.
 
-Everything here has a bound, and an account of a practice town takes 7 kB of memory. Time is the blocks' time. A window of 24 hours has 25
-buckets, and one of 30 days has 31, so that it forgets nothing too early.
-Not here: what a payment looks like against it (`features`).
+Every collection is bounded; a typical synthetic account takes 7 kB of memory. All times are block
+times. The 24-hour window has 25 buckets and the 30-day window has 31, so that nothing expires
+early. `node.fraud.features` compares payments with this history.
 """
 
 from collections.abc import Iterable
@@ -17,50 +18,56 @@ DAY_MS: Final = 24 * HOUR_MS
 HOURS: Final = 25
 DAYS: Final = 31
 LAST_MAX: Final = 32
-"""Payments that are remembered one by one: a count over them answers "32 or more"."""
+"""Number of recent payments stored individually. Counts derived from them saturate at this
+value.
+"""
 KNOWN_MAX: Final = 256
-"""Payees, and payers, of one account. Who has been silent longest is forgotten first."""
+"""Maximum number of payees, and of payers, stored per account. The longest inactive is evicted
+first.
+"""
 SUM_MAX: Final = 2**63 - 1
-"""Sums of turnover stay there, since no supply bounds them."""
+"""Turnover totals saturate at this value, because the asset's supply does not bound them."""
 
 Known = dict[bytes, tuple[int, int]]
-"""Account → when it was first and last dealt with; who was dealt with last stands last."""
+"""Maps each counterparty to the times of the first and last payment, with the most recent
+counterparty last.
+"""
 
 
 class Bucket(Struct, array_like=True, gc=False):
-    """What happened in one hour, or on one day."""
+    """An account's totals for one hour or one day."""
 
     sent: int = 0
-    """Payments that were ordered, however they went."""
+    """Number of payments ordered, whatever their outcome."""
     refused: int = 0
     moved: int = 0
-    """Payments that took money out of the account."""
+    """Number of payments that debited the account."""
     new_payees: int = 0
     out_minor: int = 0
     in_minor: int = 0
     greatest_minor: int = 0
-    """The largest payment that moved money."""
+    """The largest settled payment."""
 
 
 class Sent(Struct, array_like=True, frozen=True, gc=False):
-    """One payment that the account made."""
+    """One outgoing payment of an account."""
 
     time_ms: int
     amount_minor: int
     is_new_payee: bool
     is_just_below: bool
-    """Whether it stayed just below what one payment might carry."""
+    """Whether the amount was at or just below the per-payment limit."""
 
 
 class Past(Struct, array_like=True, gc=False):
-    """The past of one account in one asset."""
+    """The payment history of one account in one asset."""
 
     first_ms: int
     last_ms: int
     last_sent_ms: int = 0
-    """0: it has never paid."""
+    """Time of the last outgoing payment, or 0 if there was none."""
     last_got_ms: int = 0
-    """0: nobody has ever paid it."""
+    """Time of the last incoming payment, or 0 if there was none."""
     hours: dict[int, Bucket] = field(default_factory=dict)
     days: dict[int, Bucket] = field(default_factory=dict)
     sent: list[Sent] = field(default_factory=list)
@@ -68,7 +75,7 @@ class Past(Struct, array_like=True, gc=False):
     payers: Known = field(default_factory=dict)
 
     def copy(self) -> "Past":
-        """Return one that may be written into."""
+        """Return a copy that can be modified independently."""
         return replace(
             self,
             hours={hour: replace(bucket) for hour, bucket in self.hours.items()},
@@ -79,31 +86,35 @@ class Past(Struct, array_like=True, gc=False):
         )
 
     def buckets_at(self, time_ms: int) -> tuple[Bucket, Bucket]:
-        """Return the buckets of this hour and this day, to write into; older ones than the windows reach go."""
+        """Return the mutable hourly and daily buckets for `time_ms`, and drop buckets that have
+        left their window.
+        """
         return (
             _bucket(self.hours, time_ms // HOUR_MS, HOURS),
             _bucket(self.days, time_ms // DAY_MS, DAYS),
         )
 
     def day_before(self, time_ms: int) -> Bucket:
-        """Return the sum of the last 24 hours."""
+        """Return the totals for the last 24 hours."""
         now = time_ms // HOUR_MS
         return _sum(bucket for hour, bucket in self.hours.items() if hour > now - HOURS)
 
     def month_before(self, time_ms: int) -> Bucket:
-        """Return the sum of the 30 days before today: what is usual, untouched by what goes on now."""
+        """Return the totals for the 30 days before today, as a baseline that current activity does
+        not affect.
+        """
         today = time_ms // DAY_MS
         return _sum(bucket for day, bucket in self.days.items() if today - DAYS < day < today)
 
     def remember_sent(self, sent: Sent) -> None:
-        """Keep it among the last ones."""
+        """Add a payment to the list of recent payments, dropping the oldest if the list is full."""
         self.sent.append(sent)
         if len(self.sent) > LAST_MAX:
             del self.sent[0]
 
 
 def meet(known: Known, account: bytes, time_ms: int) -> bool:
-    """Note that the account was dealt with. Returns whether that was the first time."""
+    """Record a payment with a counterparty, and return whether the counterparty is new."""
     before = known.pop(account, None)
     known[account] = (time_ms if before is None else before[0], time_ms)
     if len(known) > KNOWN_MAX:
@@ -112,8 +123,8 @@ def meet(known: Known, account: bytes, time_ms: int) -> bool:
 
 
 def met_since(known: Known, since_ms: int) -> int:
-    """Return how many were dealt with after this time."""
-    if known and next(iter(known.values()))[1] > since_ms:  # all of them, as at a busy account
+    """Return the number of counterparties that were active after `since_ms`."""
+    if known and next(iter(known.values()))[1] > since_ms:  # fast path for a busy account
         return len(known)
     met = 0
     for _, last_ms in reversed(known.values()):
@@ -124,8 +135,10 @@ def met_since(known: Known, since_ms: int) -> int:
 
 
 def new_since(known: Known, since_ms: int, first_seen_ms: int) -> int:
-    """Return how many were dealt with for the first time after this time. `first_seen_ms`: when the account itself was first seen."""
-    if first_seen_ms > since_ms:  # to so young an account all are new
+    """Return the number of counterparties first seen after `since_ms`. `first_seen_ms` is when the
+    account itself was first seen.
+    """
+    if first_seen_ms > since_ms:  # the account is so new that all of them are new
         return len(known)
     new = 0
     for first_ms, last_ms in reversed(known.values()):
@@ -153,7 +166,7 @@ def _sum(buckets: Iterable[Bucket]) -> Bucket:
         new_payees += each.new_payees
         out_minor += each.out_minor
         in_minor += each.in_minor
-        if each.greatest_minor > greatest_minor:  # a call takes three times as long
+        if each.greatest_minor > greatest_minor:  # max() is three times slower
             greatest_minor = each.greatest_minor
     out_minor, in_minor = min(out_minor, SUM_MAX), min(in_minor, SUM_MAX)
     return Bucket(sent, refused, moved, new_payees, out_minor, in_minor, greatest_minor)

@@ -1,4 +1,6 @@
-"""Scores the whole ledger again, each payment with the model that counted then, and compares features and scores with what the service recorded."""
+"""Rescores the whole ledger, using the model that was active for each payment, and compares
+features and scores with the recorded digests.
+"""
 
 from bisect import bisect_right
 from collections import deque
@@ -19,27 +21,31 @@ from tallystick.node.fraud.source import all_payments
 from tallystick.node.fraud.watch import Watch
 
 Loads = Callable[[bytes], TrainedTrees | None]
-"""A digest → its model; None for the trees that learn."""
+"""Maps a model digest to the trained model, or to None for the online model."""
 _TOGETHER: Final = 1_000
 
 
 class Replayed(Struct, frozen=True):
-    """What a replay has found."""
+    """The result of a replay."""
 
     payments: int
-    """Scores that were compared."""
+    """Number of scores compared."""
     models: int
     differ: tuple[Stretch, ...]
-    """As they were recorded."""
+    """The recorded ranges that the replay did not reproduce."""
 
 
 def models_in(folder: Path) -> Loads:
-    """Return what loads models from this folder, each once; it raises `OperationalError` for one that is lost or changed."""
+    """Return a caching loader for the models in `folder`. The loader raises `OperationalError` if a
+    model is missing or modified.
+    """
     return cache(lambda digest: None if digest == DIGEST else load_model(folder, digest.hex()))
 
 
 async def replay(books: Books, loads: Loads) -> Replayed:
-    """Return what a replay finds. Of stretches that overlap, the first one is compared."""
+    """Rescore the ledger and compare the result with the recorded digests. If recorded ranges
+    overlap, only the first is compared.
+    """
     recorded: list[Stretch] = []
     for each in await books.database.read(stretches):
         if not recorded or each.after >= recorded[-1].until:
@@ -58,7 +64,7 @@ async def replay(books: Books, loads: Loads) -> Replayed:
 
 
 class _Again:
-    """Counts each recorded stretch anew."""
+    """Recomputes the digest of each recorded range."""
 
     def __init__(self, recorded: Sequence[Stretch], loads: Loads) -> None:
         self.tallies = [Tally(each.after, each.model) for each in recorded]

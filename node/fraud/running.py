@@ -1,6 +1,8 @@
-"""`tallystick fraud run`: puts the service together, and lets the model count that people have approved.
+"""Implements `tallystick fraud run`: assembles the fraud service and keeps the approved model
+active.
 
-The ledger goes on without this process: a payment without a score is what the ledger's rule says.
+The ledger keeps working without this process. Its AML rule determines what happens to a payment
+that has no score.
 """
 
 import asyncio
@@ -36,18 +38,24 @@ from tallystick.node.runtime.telemetry import LOG, configure_logging
 from tallystick.wallet.core.approvals import Signer
 
 SWITCH_S: Final = 0.001
-"""For so long a thread that reads the books may keep an answer waiting; Python's own is 5 ms."""
+"""Thread switch interval, which bounds how long a database thread can delay a score response.
+Python's default is 5 ms.
+"""
 GC_THRESHOLDS: Final = (700, 1, 5_000)
-"""Thresholds of the garbage collector: a little at a time, and all objects seldom. With those of a node it stops the service for 40 to 130 ms every few seconds."""
+"""Garbage collector thresholds for frequent small collections and rare full ones. With a node's
+thresholds, the service would pause for 40 to 130 ms every few seconds.
+"""
 HEED_S: Final = 1.0
-"""Between two looks at who approved what."""
-_LEARNING: Final = "the trees that learn"
+"""Polling interval for the model decision log."""
+_LEARNING: Final = "the online model"
 
 log = structlog.get_logger("fraud")
 
 
 def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> int:
-    """Run until SIGTERM, and return the exit code. `signer`: the key of the account with the role `score`. `ready` is told the address."""
+    """Run the fraud service until SIGTERM and return the exit code. `signer` is the key of the
+    account with the `score` role. `ready` is called with the listening address.
+    """
     configure_logging("fraud", config.log_level)
     sys.setswitchinterval(SWITCH_S)
     try:
@@ -73,7 +81,9 @@ async def _until_told(config: FraudConfig, signer: Signer | None, ready: Callabl
 async def live(
     config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
 ) -> None:
-    """Follow and answer until it is cancelled; then record and save what is known. `OperationalError` if it cannot begin."""
+    """Score payments and serve requests until cancelled, then save the results and state. Raise
+    `OperationalError` if the service cannot start.
+    """
     while True:
         try:
             await _from_the_record(config, books, signer, ready)
@@ -84,7 +94,7 @@ async def live(
 async def _from_the_record(
     config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
 ) -> None:
-    """Go on where the database's record ends."""
+    """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
     until = await write_once_up(books.database, _begin, books.genesis)
     watch = saved(config.state, network, until)
@@ -105,7 +115,7 @@ async def _from_the_record(
             tasks.create_task(_heed(config, approvals, stream))
     except asyncio.CancelledError:
         await door.stop()
-        with suppress(OperationalError, SetBack):  # then the next start scores these payments
+        with suppress(OperationalError, SetBack):  # the next start will rescore these payments
             await stream.write()
             save(config.state, network, watch)
         raise
@@ -114,14 +124,16 @@ async def _from_the_record(
 
 
 def _begin(connection: Connection, genesis: Genesis) -> int:
-    """Make what is missing of the tables, so that the service may start before the books. Returns up to where payments were scored."""
+    """Create any missing tables, so that the fraud service can start before the books service.
+    Return the position up to which payments have been scored.
+    """
     begin_books(connection, genesis)
     migrate(connection)
     return recorded_until(connection)
 
 
 async def _heed(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
-    """Let another model count as soon as somebody has approved it, or has gone back."""
+    """Poll the decision log and switch models after an approval or a rollback."""
     while True:
         await asyncio.sleep(HEED_S)
         try:
@@ -131,9 +143,11 @@ async def _heed(config: FraudConfig, approvals: Approvals, stream: Stream) -> No
 
 
 def use_approved(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
-    """Let the stream use what is approved now. `OperationalError` if that model, or a decision, was tampered with; a shadow that was is left out.
+    """Switch the stream to the currently approved model and shadow model.
 
-    The model that counts goes on then, unless it was taken back.
+    If the approved model or a decision has been tampered with, raise `OperationalError`. The
+    previous model then stays active, unless it was rolled back. A shadow model that has been
+    tampered with is skipped.
     """
     now, watch, fault = approvals.now(), stream.watch, ""
     used = {each.digest.hex(): each for each in (watch.model, watch.shadow) if each is not None}

@@ -1,6 +1,8 @@
-"""Keeps what the service knows of accounts in one file, so that a start need not read the whole ledger.
+"""Saves the fraud service's account history to a file, so that a restart does not have to read the
+whole ledger.
 
-The file only saves time: everything in it follows from the ledger. One that is lost, damaged, of other features or of another network is made anew.
+The file is only a cache of data derived from the ledger. It is rebuilt if it is missing or corrupt,
+or belongs to another feature version or network.
 """
 
 from hashlib import sha256
@@ -19,7 +21,7 @@ log = structlog.get_logger("fraud")
 
 
 def save(path: Path, network: bytes, watch: Watch) -> None:
-    """Write the file, or log why not. `network`: the hash of genesis."""
+    """Write the state file, and log a warning on failure. `network` is the genesis hash."""
     dumped = watch.dump()
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -31,15 +33,17 @@ def save(path: Path, network: bytes, watch: Watch) -> None:
 
 
 def saved(path: Path, network: bytes, until: int) -> Watch:
-    """Return the watch that was saved, or a new one. `until`: the position up to which scores are recorded; a watch that is further would skip payments."""
+    """Load the saved scoring state, or return an empty one if the file is unusable. State beyond
+    `until`, the last recorded position, is discarded because it would skip payments.
+    """
     try:
         content = path.read_bytes()
         check, dumped = content[:_CHECK_BYTES], content[_CHECK_BYTES:]
         if sha256(network + dumped).digest() != check:
-            raise OperationalError("it is damaged, or of another network")
+            raise OperationalError("the state file is corrupt or belongs to another network")
         found = Watch.restored(dumped)
         if found.memory.position > until:
-            raise OperationalError("it is newer than the books' database")
+            raise OperationalError("the state file is ahead of the books database")
     except FileNotFoundError:
         return Watch()
     except (OSError, OperationalError) as error:

@@ -1,7 +1,8 @@
-"""Signs what the service says of a payment: a transaction `Attest` that the payer's node sends ahead of the payment.
+"""Signs fraud scores as `Attest` transactions, which the payer's node submits before the payment.
 
-It holds the payment's digest, the score in whole basis points, and the model's digest; so it is good for no other payment. Who asks again about the same
-payment gets the same bytes, for as long as they count.
+An attestation contains the payment's digest, the score in basis points and the model's digest, so
+it is not valid for any other payment. Repeated requests for a payment return the same bytes until
+the attestation expires.
 """
 
 from collections import OrderedDict
@@ -22,9 +23,11 @@ from tallystick.wallet.core.build import Terms
 from tallystick.wallet.core.waiting import attest
 
 LASTS_MS: Final = 300_000
-"""For how long a score counts: nobody gets one in the morning for what he pays at night."""
+"""How long a score is valid. A short lifetime prevents obtaining a score in the morning for a
+payment made at night.
+"""
 REMEMBERED_MAX: Final = 50_000
-"""Statements of the last minutes."""
+"""Maximum number of recent attestations that are cached."""
 
 
 class _Said(Struct, gc=False):
@@ -35,7 +38,7 @@ class _Said(Struct, gc=False):
 
 
 class Statements:
-    """One service's account and key."""
+    """Signs and caches score attestations with the fraud service's account and key."""
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
         hash_ = genesis_hash(genesis)
@@ -44,24 +47,31 @@ class Statements:
         self._account = account
         self._signer = signer
         self._said: OrderedDict[tuple[bytes, int], _Said] = OrderedDict()
-        """By payer and the end of the digest, which is all that the stream knows of it."""
+        """Cached attestations by payer and digest suffix, because the books database stores only
+        the suffix.
+        """
         self.lasts_ms = min(LASTS_MS, self._terms.max_validity_ms // 2)
 
     def said(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
-        """Return what was said of the payment before, if that still counts."""
+        """Return the cached attestation for a payment, or None if there is no valid one."""
         found = self._said.get((payer, id_end(payment)))
         if found is None or found.digest != payment:
             return None
-        # One that ends far later was made for a node whose clock was wrong, and no ledger takes it.
+        # An expiry far in the future came from a node with a wrong clock, and the ledger would
+        # reject it.
         return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
 
     def signed(self, payment: Seen) -> Scored | None:
-        """Return the score that was signed for a payment which is ordered now, if one is remembered."""
+        """Return the score that was signed for a payment that has now been ordered, if it is still
+        cached.
+        """
         found = self._said.get((payment.payer, payment.digest_end))
         return None if found is None or found.until_ms < payment.time_ms else found.scored
 
     def say(self, payment: TxDigest, scored: Scored) -> bytes:
-        """Return the signed transaction. It counts from the time of the scored payment on, so this machine's clock does not matter."""
+        """Sign and return a score attestation. Its validity starts at the scored payment's time, so
+        the local clock is irrelevant.
+        """
         draft = attest(
             self._terms,
             account=self._account,

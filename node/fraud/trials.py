@@ -1,8 +1,12 @@
-"""Tries rankings on cases of fraud in towns that no training has seen, and counts what each finds.
+"""Evaluates rankings on fraud cases in synthetic towns that were not used for training.
 
-Split by account: the towns are others than those of training. Split by time: a town first lives as long as one of training does, and only the days after
-that are judged. Fraud is rare, so a town's cases are dealt into rounds: each round has all its ordinary payments, a few cases, and its own alerts.
-Left out by that: honest payments that look odd only because of a case before them.
+The data is split by account, because the towns differ from the training towns. It is also split by
+time: each town first runs for as long as a training town, and only the days after that are
+evaluated. To keep fraud rare, a town's cases are divided into rounds, each with all legitimate
+payments, a few cases, and its own alerts.
+
+This method does not cover legitimate payments that look anomalous only because of an earlier fraud
+case.
 """
 
 from collections import Counter, defaultdict
@@ -32,35 +36,35 @@ GROUPS: Final[dict[str, Mapping[str, Pattern]]] = {
 }
 
 DAYS_A_CASE: Final = 2_400
-"""Days of one person's life for each case in a round: about one payment in 200 is fraud then."""
+"""Person-days per fraud case in a round, which makes about one payment in 200 fraudulent."""
 ROUNDS_A_PATTERN: Final = 2
 
 
 class Caught(Struct, frozen=True):
-    """What a ranking finds of one pattern."""
+    """How many cases of one fraud pattern a ranking detected."""
 
     pattern: str
     cases: int
     noticed: int
-    """Cases of which at least one payment is among the alerts."""
+    """Number of cases with at least one payment among the alerts."""
 
 
 class Line(Struct, frozen=True):
-    """Figures of one ranking."""
+    """The evaluation result of one ranking, for one view and pattern group."""
 
     view: str
-    """Who looks: the supervisor or one bank."""
+    """Whose view is evaluated: the supervisor's or one bank's."""
     patterns: str
-    """One of `GROUPS`."""
+    """A key of `GROUPS`."""
     ranked_by: str
     figures: Figures
-    """Of all rounds together."""
+    """Totals over all rounds."""
     caught: tuple[Caught, ...]
 
 
 @dataclass(slots=True)
 class _Tally:
-    """What one ranking has found of one group so far."""
+    """Running totals for one ranking and pattern group."""
 
     payments: int = 0
     fraud: int = 0
@@ -76,7 +80,9 @@ class _Tally:
         view: View,
         rank: Rank,
     ) -> None:
-        """Count some cases among the marks and banks of ordinary payments."""
+        """Rank one round's fraud cases among the legitimate payments, and add the results to the
+        totals.
+        """
         marks, banks = usual
         fraud = [each for case in cases for each in case]
         case_of = [number for number, case in enumerate(cases) for _ in case]
@@ -100,7 +106,9 @@ class _Tally:
 def tried(
     towns: Iterable[str], days: int, people: int, rankings_in: Callable[[Stage], Mapping[str, Rank]]
 ) -> list[Line]:
-    """Return a line for each view, group and ranking, over the towns of these names."""
+    """Evaluate the rankings in the named towns, and return one result per view, pattern group and
+    ranking.
+    """
     tallies: defaultdict[tuple[str, str, str], _Tally] = defaultdict(_Tally)
     at_once = max(1, round(days * people / DAYS_A_CASE))
     for town in towns:
@@ -123,7 +131,9 @@ def tried(
 
 
 def _played(stage: Stage, patterns: Mapping[str, Pattern], at_once: int) -> list[list[Labelled]]:
-    """Return the ledger around each case; the patterns take turns."""
+    """Generate cases from each pattern in turn, each merged with the legitimate payments of its
+    accounts.
+    """
     return [
         stage.around(stage.case(name, pattern, number))
         for number in range(ROUNDS_A_PATTERN * at_once)
@@ -132,6 +142,6 @@ def _played(stage: Stage, patterns: Mapping[str, Pattern], at_once: int) -> list
 
 
 def _judged_life(stage: Stage, view: View) -> list[Example]:
-    """Return the ordinary payments of the judged days."""
+    """Return the legitimate payments of the evaluation period."""
     from_ms = stage.judged_from_ms
     return list(examples_seen(stage.life, view, lambda each: each.payment.time_ms >= from_ms))

@@ -1,7 +1,8 @@
-"""Who sees which payments when a ranking is judged: the supervisor all of them, a bank those from and to its own accounts.
+"""Defines which payments are visible during evaluation: the supervisor sees all, and a bank sees
+those to and from its own accounts.
 
-A bank ranks the payments that its own customers make, since only those can wait for it. So in both views every payment is ranked once, and their figures
-can be compared.
+A bank ranks only its own customers' payments, because it can hold only those. Every payment is
+therefore ranked exactly once in both views, and their results are comparable.
 """
 
 from collections import defaultdict
@@ -16,16 +17,16 @@ from tallystick.node.fraud.payments import Labelled
 BANKS: Final = 4
 
 View = Callable[[bytes], int]
-"""An account → the number of whoever sees its payments."""
+"""Maps an account to the number of the party that sees its payments."""
 
 
 def supervisor(_: bytes) -> int:
-    """Return the same for all accounts."""
+    """Assign every account to the same viewer, the supervisor."""
     return 0
 
 
 def own_bank(account: bytes) -> int:
-    """Return the bank of a made-up account, by lot."""
+    """Assign a synthetic account to a bank by hashing its id."""
     return crc32(account) % BANKS
 
 
@@ -35,7 +36,9 @@ VIEWS: Final[dict[str, View]] = {"supervisor": supervisor, "one bank of four": o
 def examples_seen(
     days: Iterable[Labelled], view: View, is_wanted: Callable[[Labelled], bool]
 ) -> Iterator[Example]:
-    """Yield an example for each wanted payment, with the features that its payer's viewer has. The others count as the past only."""
+    """Yield an example for each payment that `is_wanted` selects, with features computed from what
+    the payer's viewer can see. Other payments only add to the history.
+    """
     memories: defaultdict[int, Memory] = defaultdict(Memory)
     for each in days:
         payment = each.payment

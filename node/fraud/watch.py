@@ -1,7 +1,9 @@
-"""Scores payments as they come, with the model that counts, and goes on learning what is usual.
+"""Scores a stream of payments with the active model, and keeps the account history and online model
+up to date.
 
-It knows no clock and no database: payments in ledger order come in, and scores go out. So a replay up to the same place gives the same scores.
-Not here: where payments come from and who is told (`running`), payments that are not ordered yet (`ahead`).
+This module uses no clock or database, so a replay to the same position gives the same scores.
+`node.fraud.running` supplies the payments and handles the results, and `node.fraud.ahead` tracks
+payments that are not yet ordered.
 """
 
 from collections import defaultdict, deque
@@ -22,47 +24,53 @@ from tallystick.node.fraud.reasons import reasons_for
 
 
 class Scored(Struct, frozen=True, gc=False):
-    """What a model says of a payment."""
+    """A payment with its features, its score, and the model that scored it."""
 
     payment: Seen
     features: Features
     score: int
-    """Basis points."""
+    """The score in basis points."""
     model: Model
 
     def reasons(self) -> tuple[Reason, ...]:
-        """Return why, the strongest first. It takes as long as ten scores."""
+        """Return the reasons for the score, strongest first. This costs as much as ten scores."""
         return reasons_for(self.features, self.model.weights(self.features))
 
 
 class Watch:
-    """One stream of payments."""
+    """The scoring state for one stream of payments: account history, models and drift
+    statistics.
+    """
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
         self.memory = Memory()
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
-        """By the payer's bank."""
+        """The online model of each payer bank."""
         self.model = model
-        """The approved one, which counts; None: the trees that learn do."""
+        """The approved model, or None if the online model is active."""
         self.shadow: TrainedTrees | None = None
-        """It scores what was ordered as well, and nobody acts on it."""
+        """The model awaiting approval. It also scores ordered payments, but its scores have no
+        effect.
+        """
         self.odd, self.shadow_odd = Odd(), Odd()
         self._last: deque[Features] = deque(maxlen=LAST)
 
     @property
     def digest(self) -> bytes:
-        """Of the model that counts."""
+        """The digest of the active model."""
         return DIGEST if self.model is None else self.model.digest
 
     def use(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
-        """Let other models count from the next payment on."""
+        """Switch the active and shadow models, starting with the next payment."""
         before = self.digest
         self.model, self.shadow, self.shadow_odd = model, shadow, Odd()
         if self.digest != before:
             self.odd = Odd()
 
     def scores(self, compared: Sequence[tuple[Seen, Features]]) -> list[Scored]:
-        """Return the scores of these payments, but for those of which too little is known. It changes nothing."""
+        """Score these payments without updating the history. Payments that the online model cannot
+        score yet are omitted.
+        """
         if self.model is not None:
             marks = self.model.scores([features for _, features in compared])
             return [Scored(*each, mark, self.model) for each, mark in zip(compared, marks, strict=True)]  # fmt: skip
@@ -74,12 +82,14 @@ class Watch:
         return found
 
     def take_all(self, payments: Sequence[Seen]) -> list[Scored]:
-        """Take in what was ordered. Returns the scores of new payments, each as it was before anybody knew how the payment went."""
+        """Process ordered payments and return the scores of the new ones. A payment's own outcome
+        never affects its score.
+        """
         compared, found = [], list[Scored]()
         for payment in payments:
             if payment.went.is_new:
                 compared.append((payment, self.memory.features(payment)))
-                if self.model is None:  # before they learn from it
+                if self.model is None:  # score before learning from the payment
                     found += self.scores(compared[-1:])
                 self.trees[payment.bank].learn(compared[-1][1], payment.time_ms)
             self.memory.take(payment)
@@ -94,31 +104,37 @@ class Watch:
         return found
 
     def take(self, payment: Seen) -> Scored | None:
-        """`take_all` for one payment; None if it gets no score."""
+        """Process one ordered payment and return its score, or None if it gets none."""
         return next(iter(self.take_all([payment])), None)
 
     def remember(self, payment: Seen) -> None:
-        """Take in a payment whose score nobody wants. What is known afterwards is the same as after `take`."""
+        """Process a payment without scoring it. The resulting history and online model are the same
+        as after `take`.
+        """
         if payment.went.is_new and (trees := self.trees[payment.bank]).wants(payment.time_ms):
             trees.learn(self.memory.features(payment), payment.time_ms)
         self.memory.take(payment)
 
     def drifted(self) -> tuple[Drifted, ...]:
-        """Return the features that are spread otherwise in the last payments than in the approved model's data."""
+        """Return the features whose recent distribution has drifted from the approved model's
+        training data.
+        """
         return () if self.model is None else drifted(self.model.spread, self._last)
 
     def dump(self) -> bytes:
-        """Return what is known of accounts and banks, for `restored`."""
+        """Serialize the account history and the online models for `restored`."""
         trees = {bank: each.dump() for bank, each in sorted(self.trees.items())}
         return msgspec.msgpack.encode((self.memory.dump(), trees))
 
     @classmethod
     def restored(cls, dumped: bytes) -> "Watch":
-        """Return the watch that was dumped, without models. `OperationalError` for what is none, or is of other features."""
+        """Deserialize the output of `dump`, with no trained model set. Raise `OperationalError` if
+        it is invalid or has another feature version.
+        """
         try:
             memory, trees = msgspec.msgpack.decode(dumped, type=tuple[bytes, dict[int, bytes]])
         except msgspec.DecodeError as error:
-            raise OperationalError(f"this is no memory of payments ({error})") from None
+            raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         found = cls()
         found.memory = Memory.restored(memory)
         found.trees.update({bank: OnlineTrees.restored(each) for bank, each in trees.items()})

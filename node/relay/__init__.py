@@ -1,1 +1,3 @@
-"""Publishes what the books know as CloudEvents in Kafka: `tallystick relay`."""
+"""The relay (`tallystick relay`), which publishes account entries from the books database to Kafka
+as CloudEvents.
+"""

@@ -1,4 +1,6 @@
-"""How a relay speaks to its brokers: addresses, TLS, signing in, and one sentence for what goes wrong."""
+"""Kafka connection settings for the relay (addresses, TLS and SASL), and readable messages for
+Kafka errors.
+"""
 
 import asyncio
 import logging
@@ -13,12 +15,14 @@ from tallystick.network.wire.faults import OperationalError
 from tallystick.node.relay.config import RelayConfig
 
 REQUEST_MS: Final = 10_000
-"""How long a broker may take for one request."""
+"""Timeout for one broker request."""
 END_S: Final = 1.0
 
 
 def connection_options(config: RelayConfig) -> dict[str, Any]:
-    """Return what every client of aiokafka gets. `OperationalError` names the file that cannot be used."""
+    """Return the connection options shared by all aiokafka clients. Raise `OperationalError` if a
+    certificate, key or password file is unusable.
+    """
     options: dict[str, Any] = {
         "bootstrap_servers": [
             each if _has_port(each) else f"{each}:9092" for each in config.brokers
@@ -44,8 +48,9 @@ def connection_options(config: RelayConfig) -> dict[str, Any]:
 
 
 async def end_client(close: Callable[[], Awaitable[None]]) -> None:
-    """Close a client of aiokafka by its own function. Over TLS that may wait for the broker's farewell for half a minute, so only a second
-    of it is waited for; the connection closes by itself."""
+    """Close an aiokafka client, waiting at most one second. A TLS shutdown can otherwise block for
+    30 seconds; the connection still closes by itself.
+    """
     with suppress(errors.KafkaError, TimeoutError):
         async with asyncio.timeout(END_S):
             await close()
@@ -74,7 +79,9 @@ def _why(error: Exception) -> str:
 
 
 class LastWords(logging.Handler):
-    """Keeps what aiokafka said last, which is often the only place with the cause. It would say it again at every attempt."""
+    """Log handler that captures aiokafka's latest warning, which is often the only record of an
+    error's cause. It also stops the warning from being logged on every retry.
+    """
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -88,27 +95,31 @@ class LastWords(logging.Handler):
 
 
 _SENTENCES: Final = {
-    errors.TopicAuthorizationFailedError: "this user may not write to the topics: he needs Write, Describe and Read on {topic} and {topic}.position",
-    errors.TransactionalIdAuthorizationFailed: "this user may not use the transactional id {topic}: he needs Write and Describe on it",
-    errors.ClusterAuthorizationFailedError: "this user may not make topics",
-    errors.KafkaStorageError: "the broker cannot write: look at its disk and its log",
-    errors.NotEnoughReplicasError: "too few of the topic's replicas are in step for a write: look at the brokers",
-    errors.NotEnoughReplicasAfterAppendError: "too few of the topic's replicas are in step for a write: look at the brokers",
-    errors.UnknownTopicOrPartitionError: "the topic is gone",
-    errors.ProducerFenced: "the broker has ended this relay's transaction",
-    errors.MessageSizeTooLargeError: "the topic takes no batch of this size, so the next ones are smaller",
-    errors.KafkaConnectionError: "Kafka cannot be reached",
+    errors.TopicAuthorizationFailedError: "access to the topics was denied: the Kafka user needs Write, Describe and Read on "
+    "{topic} and {topic}.position",
+    errors.TransactionalIdAuthorizationFailed: "access to the transactional id {topic} was denied: the Kafka user needs Write and "
+    "Describe on it",
+    errors.ClusterAuthorizationFailedError: "the Kafka user is not authorized to create topics",
+    errors.KafkaStorageError: "the broker cannot write to storage: check its disk and its log",
+    errors.NotEnoughReplicasError: "the topic has too few in-sync replicas to accept writes: check the brokers",
+    errors.NotEnoughReplicasAfterAppendError: "the topic has too few in-sync replicas to accept writes: check the brokers",
+    errors.UnknownTopicOrPartitionError: "the topic no longer exists",
+    errors.ProducerFenced: "the broker aborted this relay's transaction",
+    errors.MessageSizeTooLargeError: "the batch is too large for the topic; retrying with smaller batches",
+    errors.KafkaConnectionError: "cannot connect to Kafka",
 }
 
 
 def sentence_of(error: BaseException, topic: str, said: str) -> str:
-    """Return what to tell people of an error of Kafka's. `said`: aiokafka's last words."""
+    """Return a message for the operator that describes a Kafka error. `said` is aiokafka's latest
+    warning.
+    """
     if isinstance(error, TimeoutError):
-        return f"Kafka takes too long{_more(said)}"
+        return f"the Kafka request timed out{_more(said)}"
     for kind, sentence in _SENTENCES.items():
         if isinstance(error, kind):
             return f"{sentence.format(topic=topic)}{_more(said)}"
-    return f"Kafka says: {error}{_more(said)}"
+    return f"Kafka error: {error}{_more(said)}"
 
 
 def _more(said: str) -> str:

@@ -1,8 +1,11 @@
-"""One entry of the books as one message: CloudEvents 1.0 in Kafka's binary content mode.
+"""Encodes an account entry as a CloudEvents 1.0 message in Kafka's binary content mode.
 
-The key is the account, so one account's events keep their order. The id is (height, index, leg), the same whenever it is published.
-The headers are written by hand, in an eighth of the time that the package `cloudevents` takes; the tests read them with it.
-Decided here: the shape, which stays for ever under its `TYPE`. Not here: who may know what (`next_events`).
+The message key is the account, which preserves the order of each account's events. The event id is
+(height, index, leg), so it is the same whenever the event is published. Headers are built directly,
+which is eight times faster than the `cloudevents` package; the tests decode them with that package.
+
+The format is stable for a given `TYPE`. `node.relay.next_events` decides which fields consumers may
+see.
 """
 
 from datetime import UTC, datetime
@@ -14,7 +17,7 @@ import msgspec
 from msgspec import Meta
 
 TYPE: Final = "tallystick.entry.v1"
-"""Fields may join; whatever else changes gets another number."""
+"""The CloudEvents type. Fields may be added; any other change requires a new version number."""
 
 Header = tuple[str, bytes]
 
@@ -24,7 +27,9 @@ Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
 
 
 class Party(msgspec.Struct, frozen=True):
-    """An account and its bank: number and name, null and empty where no such account exists."""
+    """An account with its bank's number and name. These are null and empty if the account does not
+    exist.
+    """
 
     account: Hex
     participant: int | None
@@ -32,7 +37,7 @@ class Party(msgspec.Struct, frozen=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """What one AML rule saw of a payment, and what it decided."""
+    """One AML rule's observation and decision for a payment."""
 
     rule: str
     version: int
@@ -43,45 +48,50 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """One payment as one of its accounts saw it. Amounts are text, in minor units."""
+    """A payment from the perspective of one of its accounts. Amounts are strings, in minor
+    units.
+    """
 
-    # The fields are those of a line in the books' interface, but for `advice` and `reference`: those may be others tomorrow, and an event
-    # says the same for ever.
-    account: Annotated[Hex, Meta(description="Whose entry this is; the message's key.")]
-    other: Annotated[Party | None, Meta(description="Who paid, or was paid; null for an issue.")]
-    asset: Annotated[str, Meta(description="A code such as USD.")]
-    exponent: Annotated[int, Meta(description="The asset's decimal places.")]
+    # The fields match an entry in the books API, except for `advice` and `reference`. Those can
+    # change later, and an event is immutable.
+    account: Annotated[Hex, Meta(description="The account of this entry; also the message key.")]
+    other: Annotated[Party | None, Meta(description="The counterparty; null for an issuance.")]
+    asset: Annotated[str, Meta(description="The asset code, such as USD.")]
+    exponent: Annotated[int, Meta(description="The asset's number of decimal places.")]
     moved_minor: Annotated[
         Minor,
-        Meta(
-            description="What the balance changed by: negative when money left, 0 when none moved."
-        ),
+        Meta(description="The change in balance: negative for a debit, 0 if no funds moved."),
     ]
     balance_minor: Annotated[Minor, Meta(description="The account's balance after the payment.")]
-    amount_minor: Annotated[Minor, Meta(description="What the payment was about.")]
-    place: Annotated[str, Meta(description="Height and index on the ledger, such as 48210-17.")]
-    time_ms: Annotated[int, Meta(description="Time of the block that holds the payment.")]
+    amount_minor: Annotated[Minor, Meta(description="The amount of the payment.")]
+    place: Annotated[
+        str, Meta(description="The ledger position as height-index, such as 48210-17.")
+    ]
+    time_ms: Annotated[int, Meta(description="The time of the block that contains the payment.")]
     status: Annotated[str, Meta(description="settled, rejected, expired, queued, held or unknown.")]
     reason: Annotated[
         str | None,
         Meta(
-            description="Why it did not settle; null if it did, or if the topic's readers may not know."
+            description="Why the payment did not settle; null if it settled or the topic's audience may "
+            "not see the reason."
         ),
     ]
-    id: Annotated[Hex, Meta(description="The payment's id, which its payer chose.")]
+    id: Annotated[Hex, Meta(description="The payment's idempotency key, chosen by the payer.")]
     findings: Annotated[
-        tuple[Finding, ...], Meta(description='What AML rules saw; empty unless readers = "bank".')
+        tuple[Finding, ...], Meta(description='AML findings; empty unless readers = "bank".')
     ] = ()
     request: Annotated[
-        Hex | None, Meta(description="The commitment of the payment request that it pays.")
+        Hex | None,
+        Meta(description="The commitment of the payment request that this payment pays."),
     ] = None
     refunds: Annotated[
-        str | None, Meta(description="The place of the payment that it gives back.")
+        str | None,
+        Meta(description="The ledger position of the payment that this payment refunds."),
     ] = None
 
 
 class Event(msgspec.Struct, frozen=True):
-    """An entry, and which leg of its payment it is: 0 the payer's, 1 the payee's."""
+    """An account entry and its payment leg: 0 for the payer, 1 for the payee."""
 
     entry: Entry
     leg: int
@@ -92,15 +102,17 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Message(msgspec.Struct, frozen=True):
-    """What Kafka keeps."""
+    """A Kafka record: key, value and headers."""
 
     key: bytes
     value: bytes
-    headers: list[Header]  # aiokafka takes no other kind
+    headers: list[Header]  # aiokafka requires a list
 
 
 def source_of(chain: int, books: str) -> str:
-    """Return the events' `source`: a network's chain number, and the name that its books have, which may be any text."""
+    """Return the CloudEvents `source` for a chain id and the name of a books service, which may be
+    any string.
+    """
     return f"/networks/{chain}/books/{quote(books, safe='')}"
 
 
@@ -115,7 +127,7 @@ def common_headers(source: str) -> tuple[Header, ...]:
 
 
 def message_of(event: Event, common: tuple[Header, ...]) -> Message:
-    """Return the event as Kafka gets it."""
+    """Encode an event as a Kafka record."""
     entry = event.entry
     own = (("ce_id", event.id.encode()), ("ce_time", _time(entry.time_ms)))
     return Message(entry.account.encode(), _encode(entry), [*own, *common])
@@ -132,6 +144,8 @@ _encode: Final = msgspec.json.Encoder().encode
 
 @lru_cache(maxsize=64)
 def _time(time_ms: int) -> bytes:
-    """RFC 3339, to the millisecond. All events of a block share it."""
+    """Format a block time as RFC 3339 with milliseconds. Cached because all events of a block share
+    it.
+    """
     time = datetime.fromtimestamp(time_ms / 1000, UTC)
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z").encode()

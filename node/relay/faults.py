@@ -1,15 +1,17 @@
-"""What may happen to a relay from outside, by what it does then."""
+"""The relay's operational errors, classified by how the relay reacts to them."""
 
 from tallystick.network.wire.faults import OperationalError
 
 
 class Away(OperationalError):
-    """Kafka does not do now what it was asked for: begin anew in a moment."""
+    """A temporary Kafka failure. The relay reconnects after a short delay."""
 
 
 class Misplaced(OperationalError):
-    """The topic is not for this relay as it is configured: a person must say what is meant."""
+    """The topic or database does not match the relay's configuration. The operator must resolve the
+    mismatch.
+    """
 
 
 class Replaced(OperationalError):
-    """Another relay has taken the topic over: this one ends."""
+    """Another relay has taken over the topic, so this one must exit."""

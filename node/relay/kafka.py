@@ -1,7 +1,9 @@
-"""A topic in Kafka as the relay uses it: one transaction holds a batch of events and the position after them.
+"""Publishes to a Kafka topic, committing each batch of events and the resulting position in one
+transaction.
 
-Opening it fences every relay that wrote to it before. After any error the session is at its end, and another begins with what Kafka
-says: so nothing here has to know what became of a transaction. Not here: when to try again (`relaying`).
+Opening the topic fences every relay that wrote to it earlier. Any error ends the session, and the
+next session resumes from the position stored in Kafka, so this module never needs to know whether a
+failed transaction committed. Retries are handled by `node.relay.relaying`.
 """
 
 import asyncio
@@ -30,29 +32,38 @@ from tallystick.node.relay.position import KEY, Position, Standing, decode_posit
 from tallystick.node.relay.topics import have_topics, position_topic
 
 BATCH_BYTES: Final = 512 * 1024
-"""Of one partition's records in one request; brokers take 1 MB unless their operator says otherwise."""
+"""Maximum size of one partition's records per request. Brokers accept 1 MB by default."""
 BATCH_BYTES_MIN: Final = 8 * 1024
-"""Below it, not even one event would fit."""
+"""Minimum batch size. A smaller batch might not hold a single event."""
 OPEN_S: Final = 60.0
-"""For a whole start: a broker that has just come up first ends what a killed relay left open."""
+"""Timeout for opening the topic. A broker that has just started must first abort any transaction
+that a killed relay left open.
+"""
 PUBLISH_S: Final = 15.0
-"""For one transaction."""
+"""Timeout for publishing one transaction."""
 TRANSACTION_MS: Final = 20_000
-"""After which the broker ends the transaction of a relay that was killed, unless the next one does it before. Until then readers of
-committed events get none."""
+"""Time after which the broker aborts a killed relay's transaction, unless the next relay does so
+first. Until then, `read_committed` consumers receive no events.
+"""
 LOOK_BACK: Final = 64
-"""Records that are read first to find the newest position: compaction may be a day late."""
+"""Number of records initially read to find the latest position. Compaction can lag by a day."""
 FENCED_S: Final = 60.0
-"""How long a relay that was fenced looks for another one's name. There may be none: a broker also fences a relay that was suspended."""
+"""How long a fenced relay waits for another relay's name to appear in the position topic. None may
+appear, because a broker also fences a relay that was suspended.
+"""
 FENCED_LOOK_S: Final = 2.0
-"""Between two looks."""
+"""Polling interval while a fenced relay checks for a successor."""
 
 
 class KafkaTopic:
-    """See the module. Implements `relaying.Topic`."""
+    """A transactional producer for the event topic and its position topic. Implements
+    `relaying.Topic`.
+    """
 
     def __init__(self, config: RelayConfig, relay: str) -> None:
-        """`relay`: this process's own name, as in `Position`."""
+        """Prepare to publish. `relay` is this process's unique name, which is stored in each
+        `Position`.
+        """
         self._config = config
         self._options = connection_options(config)
         self._relay = relay
@@ -64,7 +75,7 @@ class KafkaTopic:
         self._aiokafka = LastWords()
 
     async def open(self) -> Standing:
-        """Take the topic over, and return what is there."""
+        """Take over the topic, fencing earlier relays, and return its current state."""
         with self._worded():
             async with asyncio.timeout(OPEN_S):
                 await have_topics(self._config, self._options)
@@ -80,7 +91,9 @@ class KafkaTopic:
                 return await self._standing()
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None:
-        """Return once all of it is committed. After an error it may be or not: open the topic again."""
+        """Commit the messages and the position in one transaction. After an error the outcome is
+        unknown, and the caller must reopen the topic.
+        """
         try:
             with self._worded():
                 async with asyncio.timeout(PUBLISH_S):
@@ -93,11 +106,11 @@ class KafkaTopic:
             raise
 
     async def close(self) -> None:
-        """End the session. What was not committed never was."""
+        """Close the session, discarding any uncommitted transaction."""
         producer, self._producer = self._producer, None
         if producer is None:
             return
-        producer._closed = True  # its own `stop` waits until all is delivered, and the broker may be gone for hours
+        producer._closed = True  # `stop` waits for delivery, and the broker may be down for hours
         await end_client(producer._sender.close)
         await end_client(producer.client.close)
 
@@ -122,8 +135,9 @@ class KafkaTopic:
         await producer.commit_transaction()
 
     def _batches(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
-        """Return the messages as aiokafka's batches, by partition. They bear the time of now: by that of their block, what is old would be
-        removed as soon as it is there."""
+        """Group messages into aiokafka batches by partition. Records are stamped with the current
+        time, because with block times, retention would delete old events immediately.
+        """
         new = self._producer.create_batch
         found: dict[int, list[Any]] = defaultdict(lambda: [new()])
         for each in messages:
@@ -140,7 +154,7 @@ class KafkaTopic:
         return found
 
     async def _standing(self) -> Standing:
-        """Return the newest committed position, and whether there ever were events."""
+        """Return the latest committed position and whether the topic has ever contained events."""
         consumer = AIOKafkaConsumer(
             **self._options,
             isolation_level="read_committed",
@@ -159,7 +173,9 @@ class KafkaTopic:
             await end_client(consumer.stop)
 
     async def _newest_before(self, consumer: Any, end: int) -> bytes | None:
-        """Return the newest committed record of the topic of positions. Behind it may stand many that were undone."""
+        """Return the latest committed record in the position topic, which may be followed by many
+        aborted records.
+        """
         back, value = LOOK_BACK, None
         while value is None:
             begin = max(0, end - back)
@@ -173,7 +189,9 @@ class KafkaTopic:
         return value
 
     async def _see_who_fenced(self) -> None:
-        """Raise `Replaced` once another relay has put down its name. It is given time: two that both took over again would never end."""
+        """Wait up to `FENCED_S` for another relay to write its name, and raise `Replaced` if one
+        does. Without this wait, two relays could fence each other forever.
+        """
         end_s = time.monotonic() + FENCED_S
         while time.monotonic() < end_s:
             await asyncio.sleep(FENCED_LOOK_S)
@@ -182,27 +200,31 @@ class KafkaTopic:
                     last = (await self._standing()).position
             if last is not None and last.relay != self._relay:
                 raise Replaced(
-                    f"another relay ({last.relay}) publishes to {self._topic} now, so this one ends"
+                    f"another relay ({last.relay}) has taken over topic {self._topic}; exiting"
                 )
 
     def _take_smaller(self) -> None:
         self._batch_bytes //= 2
         if self._batch_bytes < BATCH_BYTES_MIN:
-            raise Misplaced(f"the topic {self._topic} takes no event: raise its max.message.bytes")
+            raise Misplaced(
+                f"topic {self._topic} rejects even the smallest batch of events; increase its "
+                "max.message.bytes"
+            )
 
     @contextmanager
     def _worded(self) -> Iterator[None]:
-        """What Kafka does comes out as `Away`, with a sentence."""
+        """Convert Kafka errors into `Away` with a readable message."""
         self._aiokafka.words = ""
         try:
             yield
         except (KafkaError, TimeoutError, OSError, AssertionError) as error:
-            # aiokafka asserts that its producer is in the right state, which an error in its background has ended.
+            # aiokafka raises AssertionError when a background error has left its producer in an
+            # unexpected state.
             raise Away(sentence_of(error, self._topic, self._aiokafka.words)) from error
 
 
 @lru_cache(maxsize=65_536)
 def partition_of(key: bytes, partitions: int) -> int:
-    """Return the partition that Kafka's own producers choose for a key."""
+    """Return the partition that Kafka's default partitioner chooses for `key`."""
     chosen: int = (murmur2(key) & 0x7FFFFFFF) % partitions
     return chosen

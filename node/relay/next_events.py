@@ -1,7 +1,9 @@
-"""Reads the next entries from the books' database, all accounts in ledger order, without what the topic's readers may not know.
+"""Reads the next account entries from the books database in ledger order, omitting what the topic's
+audience may not see.
 
-It reads a bounded number of payments, whoever's they are, so a bank with few of them costs no more. `node.books.seeing` says who sees
-what; here each entry is told as its own account's side may see it, since whoever reads a topic reads all of it.
+Each read scans a bounded number of payments across all banks, so it costs no more for a bank with
+few payments. `node.books.seeing` defines the visibility rules. Each entry is filtered for its own
+account's side of the payment, because a consumer can read the whole topic.
 """
 
 from collections.abc import Sequence
@@ -32,15 +34,15 @@ from tallystick.node.relay.events import Entry, Event, Finding, Party
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What a topic is about."""
+    """Selects the accounts and level of detail that a topic publishes."""
 
     participant: int | None
-    """The bank whose accounts are published; None: all."""
+    """The bank whose accounts are published, or None for all banks."""
     for_bank: bool
-    """Whether its readers are the accounts' banks, or their holders."""
+    """True if the audience is the accounts' banks, False if it is the account holders."""
 
     def shown(self, leg: int) -> frozenset[Shown]:
-        """What there is to tell of a payment to the side of one leg."""
+        """Return the payment details that the audience may see for this leg."""
         if self.for_bank:
             return SEEN[Side.PAYER_BANK if leg == PAYER else Side.PAYEE_BANK]
         return SEEN[Side.PAYER if leg == PAYER else Side.PAYEE]
@@ -48,29 +50,29 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Some events in ledger order."""
+    """A batch of events in ledger order."""
 
     events: Sequence[Event]
     until: Place
-    """There are no others up to here."""
+    """The batch is complete up to this position."""
     until_ms: int
-    """Time of the block there."""
+    """The time of the block at `until`."""
     as_of: views.AsOf
-    """The newest block of the books."""
+    """The latest block in the books database."""
 
     @property
     def newest(self) -> Place:
-        """Behind all that the books know."""
+        """The position at the end of the latest block in the books database."""
         return Place(self.as_of.height, INDEX_MAX)
 
     @property
     def is_level(self) -> bool:
-        """Whether that was all."""
+        """Whether the batch reaches the end of the latest block."""
         return self.until >= self.newest
 
 
 def events_after(look: Look, wanted: Wanted, after: Place, payments_max: int) -> Read:
-    """Return what happened behind a place, in the next `payments_max` payments."""
+    """Return the events of up to `payments_max` payments after position `after`."""
     rows, newest = look.tables.payments.c, last_of(look.as_of.height)
     if newest <= after.position:
         return Read((), place_at(newest), look.as_of.time_ms, look.as_of)
@@ -107,7 +109,9 @@ _COLUMNS: Final = (
     "position", "side", "account", "other", "asset", "moved_minor", "balance_minor", "amount_minor", "status", "reason", "id", "findings",
     "time_ms", "kind", "cause",
 )  # fmt: skip
-"""Of a row, in the order in which `_events` takes it apart: by name, that takes as long as all the rest."""
+"""The row's columns in the order in which `_events` unpacks them. Access by name would double the
+processing time.
+"""
 
 
 def _events(look: Look, wanted: Wanted, rows: Sequence[tuple[Any, ...]]) -> list[Event]:
@@ -124,7 +128,7 @@ def _events(look: Look, wanted: Wanted, rows: Sequence[tuple[Any, ...]]) -> list
         if number == Status.HELD and Shown.WAITS not in shown:
             continue
         is_unknown = status is UnknownStatus.UNKNOWN
-        if is_unknown and balance is None:  # the account has no entry for it
+        if is_unknown and balance is None:  # the account has no entry for this payment
             continue
         entry = Entry(
             account=people[own].account,
@@ -154,7 +158,7 @@ def _reason(number: int, shown: frozenset[Shown]) -> str | None:
 
 @lru_cache(maxsize=2)
 def _place(position: int) -> str:
-    """Both legs of a payment share it."""
+    """Format a ledger position. Cached because both legs of a payment share it."""
     return str(place_at(position))
 
 

@@ -1,6 +1,8 @@
-"""How far a topic has come, as it stands in Kafka beside it: written in the same transaction as the events up to there.
+"""The relay's position, which is stored in a companion Kafka topic in the same transaction as the
+events.
 
-Decided here: where a relay begins, and when a topic is not for it. Not here: where events come from, or go to.
+This module decides where a relay resumes, and detects a topic that does not match the relay's
+configuration.
 """
 
 from dataclasses import dataclass
@@ -12,25 +14,27 @@ from tallystick.node.books.places import INDEX_MAX, Place
 from tallystick.node.relay.faults import Misplaced
 
 KEY: Final = b"position"
-"""The one key in the topic of positions, so compaction leaves the newest."""
+"""The only key in the position topic, so that compaction keeps just the latest record."""
 
 
 class Position(msgspec.Struct, frozen=True):
-    """One record of the topic of positions."""
+    """One record in the position topic."""
 
     network: str
     """Hash of the genesis document, in hex."""
     participant: int | None
-    """The bank whose accounts are published; null: all."""
+    """The bank whose accounts are published, or null for all banks."""
     readers: str
-    """`customers` or `bank`: see relay.toml."""
+    """The `readers` setting from relay.toml: `customers` or `bank`."""
     height: int
     index: int
-    """Every event up to this place is in the topic."""
+    """Together with `height`, the position up to which all events have been published."""
     events: int
-    """How many those are, since the topic was begun."""
+    """Total number of events published to the topic."""
     relay: str
-    """The process that wrote this: a relay that finds another's name has been replaced."""
+    """The name of the process that wrote this record. A relay that finds a different name has been
+    replaced.
+    """
 
     @property
     def place(self) -> Place:
@@ -39,16 +43,16 @@ class Position(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What a relay finds when it takes a topic over."""
+    """The state of a topic when a relay takes it over."""
 
     position: Position | None
     is_empty: bool
-    """Whether there never was an event in the topic."""
+    """Whether the topic has never contained an event."""
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """What one relay publishes, and where."""
+    """A relay's identity: its topic, network, filter settings and process name."""
 
     topic: str
     network: str
@@ -57,7 +61,7 @@ class Owner:
     relay: str
 
     def at(self, place: Place, events: int) -> Position:
-        """Return the position to write down after so many events."""
+        """Return the position record for `events` events published up to `place`."""
         return Position(
             self.network,
             self.participant,
@@ -69,10 +73,12 @@ class Owner:
         )
 
     def beginning(self, found: Standing, height: int | None) -> Position:
-        """Return where to go on. `height`: where a person wants a new topic to begin; None: with the first block.
+        """Return the position from which to resume. `height` is the operator's starting height for
+        a new topic, or None for the first block.
 
-        Raises `Misplaced` for the topic of another network or of other accounts, and for one of which a half is gone, unless the person
-        has said where to begin.
+        Raises:
+            Misplaced: The topic belongs to another network or other accounts, or either the events
+                or the position are missing and `height` is None.
         """
         last = found.position
         if last is not None:
@@ -81,26 +87,28 @@ class Owner:
             return self.at(last.place, last.events)
         if height is None and last is not None:
             raise Misplaced(
-                f"{self.topic} is empty, though {last.events} events were published there, up to block {last.height}: the topic was"
-                f" removed. To begin it anew, run the relay once with --from 0, or with the height that its readers want"
+                f"topic {self.topic} is empty, but {last.events} events were published to it, "
+                f"up to block {last.height}; it must have been deleted. To republish, run the "
+                "relay once with --from 0, or with the height that its consumers need"
             )
         if height is None and not found.is_empty:
             raise Misplaced(
-                f"{self.topic} has events, but {self.topic}.position does not say up to where. Run the relay once with --from HEIGHT, the"
-                " block of the last event: whoever looks at ids counts nothing twice"
+                f"topic {self.topic} has events, but {self.topic}.position has no position for "
+                "them. Run the relay once with --from HEIGHT, using the block of the last "
+                "event. Consumers can discard duplicates by event id"
             )
         return self.at(place_before(height or 0), 0)
 
     def _check(self, found: Position) -> None:
         if found.network != self.network:
             raise Misplaced(
-                f"the topic {self.topic} has events of another network ({found.network[:16]}…, and this one is"
-                f" {self.network[:16]}…): name another topic in relay.toml"
+                f"topic {self.topic} has events from another network ({found.network[:16]}…; "
+                f"this network is {self.network[:16]}…); set a different topic in relay.toml"
             )
         if (found.participant, found.readers) != (self.participant, self.readers):
             raise Misplaced(
-                f"the topic {self.topic} was begun for {_words(found)}, and relay.toml says"
-                f" {_words(self)}: name another topic there"
+                f"topic {self.topic} was created for {_words(found)}, but relay.toml specifies "
+                f"{_words(self)}; set a different topic in relay.toml"
             )
 
 
@@ -109,15 +117,17 @@ def encode_position(position: Position) -> bytes:
 
 
 def decode_position(value: bytes | None) -> Position:
-    """Raise `Misplaced` for what no relay has written."""
+    """Decode a position record. Raise `Misplaced` if it was not written by a relay."""
     try:
         return msgspec.json.decode(value or b"", type=Position)
     except msgspec.DecodeError as error:
-        raise Misplaced(f"the topic of positions holds something else ({error})") from None
+        raise Misplaced(
+            f"the position topic contains a record that no relay wrote ({error})"
+        ) from None
 
 
 def place_before(height: int) -> Place:
-    """Return the place after which a block's first event stands."""
+    """Return the position just before the first event of the block at `height`."""
     return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
 
 

@@ -1,7 +1,9 @@
-"""Carries events from the books to a topic, from where the topic stands, for as long as the process lives.
+"""The relay's main loop, which copies events from the books database to a topic, resuming from the
+topic's position.
 
-Decided here: what is waited for, what is told to people, when a position is written although nothing happened. The books and the topic are
-ports. Whatever fails on the topic's side ends its session, and the next begins from what the topic says, so nothing is lost or told twice.
+This module handles retries, status reporting and idle position updates. The database and the topic
+are accessed through the `Source` and `Topic` interfaces. Any topic error ends the session, and the
+next session resumes from the stored position, so no event is lost or duplicated.
 """
 
 import asyncio
@@ -22,13 +24,15 @@ from tallystick.node.relay.next_events import Read
 from tallystick.node.relay.position import Owner, Position, Standing
 
 PAYMENTS_MAX: Final = 2_000
-"""Payments in one transaction: at most 4,000 events, about 4 MB."""
+"""Maximum number of payments per transaction: at most 4,000 events, or about 4 MB."""
 LOOK_S: Final = 0.05
-"""Between two looks into the books when there was nothing new."""
+"""Polling interval when the books database has no new payments."""
 AGAIN_S: Final = 1.0
-"""Before the next attempt at whatever does not answer."""
+"""Retry delay when Kafka or the database is unavailable."""
 IDLE_S: Final = 10.0
-"""A position without events is written this often, so that a restart does not read many empty blocks again."""
+"""Interval for writing the position when there are no events, so that a restart does not reread
+many empty blocks.
+"""
 
 START: Final = Place(0, 0)
 
@@ -36,13 +40,15 @@ log = structlog.get_logger("relay")
 
 
 class Source(Protocol):
-    """Where events come from."""
+    """Interface for reading events in ledger order."""
 
     async def after(self, place: Place, payments_max: int) -> Read: ...
 
 
 class Topic(Protocol):
-    """Where they go. Raises `Away` for what passes; then it is opened anew."""
+    """Interface for publishing events. Methods raise `Away` on a temporary failure, after which the
+    topic is reopened.
+    """
 
     async def open(self) -> Standing: ...
 
@@ -53,14 +59,14 @@ class Topic(Protocol):
 
 @dataclass(slots=True)
 class Progress:
-    """What people can watch."""
+    """The relay's status and counters, for health checks and metrics."""
 
-    waits: str = "it has not begun"
-    """Why nothing is published now; empty: it goes on."""
+    waits: str = "the relay has not started publishing yet"
+    """Why publishing is currently blocked, or empty if it is not."""
     published: Place = START
-    """Up to here everything is in the topic."""
+    """The position up to which all events have been published."""
     published_ms: int = 0
-    """Time of the block there."""
+    """The time of the block at `published`."""
     books_height: int = 0
     books_ms: int = 0
     events: int = 0
@@ -68,7 +74,7 @@ class Progress:
     interruptions: int = 0
 
     def see(self, newest: AsOf) -> None:
-        """Take in up to where the books have come."""
+        """Record the latest block in the books database."""
         self.books_height, self.books_ms = newest.height, newest.time_ms
 
     @property
@@ -77,39 +83,40 @@ class Progress:
 
     @property
     def lag_ms(self) -> int:
-        """By how much the topic's newest block is older than the books'; 0 until it is known."""
+        """The time between the last published block and the latest block in the books database, or
+        0 if unknown.
+        """
         known = self.lag_blocks and self.published_ms
         return max(0, self.books_ms - self.published_ms) if known else 0
 
 
 @dataclass(slots=True)
 class Relay:
-    """One topic's relay."""
+    """Publishes events from a source to one topic."""
 
     source: Source
     topic: Topic
     owner: Owner
     name: str
-    """The events' `source`."""
+    """The CloudEvents `source` attribute."""
     begin: int | None = None
-    """The height with which a new topic begins; None: with the first block."""
+    """The starting height for a new topic, or None for the first block."""
     progress: Progress = field(default_factory=Progress)
     look_s: float = LOOK_S
     again_s: float = AGAIN_S
     payments_max: int = PAYMENTS_MAX
     ending: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set it to end in order, after the transaction that is open."""
+    """Set this event to stop gracefully after the current transaction."""
     _written_s: float = 0.0
 
     async def run(self, once: bool = False) -> None:
-        """Publish until `ending`; with `once`, until the topic has all that the books had when it began. Raises `Misplaced` and
-        `Replaced`."""
+        """Publish events until `ending` is set or, with `once`, until all events that existed at
+        the start are published. May raise `Misplaced` or `Replaced`.
+        """
         while not self.ending.is_set():
             try:
                 position = self.owner.beginning(await self.topic.open(), self.begin)
-                await self._send(
-                    (), position
-                )  # with our name, which a relay that was fenced looks for
+                await self._send((), position)  # announce our name to any fenced relay
                 log.info("goes on", topic=self.owner.topic, after=str(position.place))
                 self.begin = None
                 await self._publish(position, once)
@@ -122,7 +129,9 @@ class Relay:
             await self._rest(self.again_s)
 
     async def _publish(self, position: Position, once: bool) -> None:
-        """Publish what comes after a position. While one batch is on its way, the next is read."""
+        """Publish the events after `position`, reading the next batch while the current one is
+        being sent.
+        """
         common, goal = common_headers(self.name), START
         reading = asyncio.create_task(self._read(position.place))
         try:
@@ -145,7 +154,9 @@ class Relay:
             reading.cancel()
 
     async def _read(self, place: Place) -> Read | None:
-        """Return what comes next, as soon as the books can tell; None at the end."""
+        """Return the next batch, retrying until the books database can provide it. Return None if
+        the relay is stopping.
+        """
         while not self.ending.is_set():
             try:
                 read = await self.source.after(place, self.payments_max)
@@ -157,8 +168,9 @@ class Relay:
                 if read.as_of.height >= place.height:
                     return read
                 self._wait(
-                    f"the topic has events up to block {place.height}, and the books come to {read.as_of.height} only: they were set back,"
-                    " or follow nodes that lag. It goes on once they are there again"
+                    f"the topic has events up to block {place.height}, but the books database "
+                    f"is only at block {read.as_of.height}: it was rolled back or follows "
+                    "lagging nodes. Publishing resumes when it catches up"
                 )
             await self._rest(self.again_s)
         return None
@@ -175,7 +187,7 @@ class Relay:
         self.progress.transactions += 1
 
     def _note(self, read: Read) -> None:
-        """Say how far it has come, and that it goes on."""
+        """Update the status after a published batch, and log if publishing has resumed."""
         progress = self.progress
         progress.published, progress.published_ms = read.until, read.until_ms
         progress.see(read.as_of)
@@ -184,12 +196,12 @@ class Relay:
             progress.waits = ""
 
     def _wait(self, why: str) -> None:
-        """Tell people once why nothing is published."""
+        """Record why publishing is blocked, and log each new reason once."""
         if _gist(why) != _gist(self.progress.waits):
             log.warning("waits", topic=self.owner.topic, why=why)
         self.progress.waits = why
 
 
 def _gist(why: str) -> str:
-    """What aiokafka said stands in brackets, and differs from attempt to attempt."""
+    """Strip aiokafka's detail in parentheses from a message, because it varies between attempts."""
     return why.partition(" (")[0]

@@ -1,4 +1,6 @@
-"""`tallystick relay run`: joins the books' database, a topic, and an address where people look how it goes."""
+"""Implements `tallystick relay run`: connects the books database, the Kafka topic and the
+monitoring endpoint.
+"""
 
 import asyncio
 import os
@@ -30,10 +32,12 @@ from tallystick.wallet.errors import BadFile
 from tallystick.wallet.network_file import NetworkFile
 
 EXIT_REPLACED: Final = 70
-"""As for a node that must not be started again without a look: two relays would replace each other for ever."""
+"""Exit code that prevents an automatic restart, as for a halted node. Otherwise two relays would
+keep replacing each other.
+"""
 
 END_S: Final = 10.0
-"""For the last transaction, once the process was asked to end."""
+"""Grace period for the last transaction after a shutdown signal."""
 
 log = structlog.get_logger("relay")
 
@@ -41,7 +45,9 @@ log = structlog.get_logger("relay")
 def run_relay(
     config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
 ) -> int:
-    """Publish until SIGTERM, or with `once` what there is. `ready` is told the address to look at. Returns the exit code."""
+    """Publish until SIGTERM, or with `once` until caught up, and return the exit code. `ready` is
+    called with the monitoring address.
+    """
     configure_logging("relay", config.log_level)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -61,7 +67,9 @@ async def _live(
     banks = {each.id: each.name for each in genesis.participants}
     if config.participant is not None and config.participant not in banks:
         known = ", ".join(f"{number} ({name})" for number, name in banks.items())
-        raise OperationalError(f"participant: there is no bank {config.participant}, but {known}")
+        raise OperationalError(
+            f"participant: there is no bank {config.participant}; the network's banks are {known}"
+        )
     database = open_books(books, config.books)
     wanted = Wanted(config.participant, config.readers == "bank")
     owner = Owner(
@@ -81,7 +89,10 @@ async def _live(
 
 
 async def _until_the_end(relay: Relay, once: bool, ready: Callable[[], None]) -> int:
-    """Run it until it is done, replaced, or asked to end; then it has `END_S` for its last transaction. `ready` is called once it hears signals."""
+    """Run the relay until it finishes, is replaced or receives a signal, and return the exit code.
+    After a signal it has `END_S` to finish its transaction. `ready` is called once the signal
+    handlers are installed.
+    """
     loop, publishing = asyncio.get_running_loop(), asyncio.create_task(relay.run(once))
 
     def end() -> None:
@@ -102,5 +113,7 @@ async def _until_the_end(relay: Relay, once: bool, ready: Callable[[], None]) ->
 
 
 def _own_name() -> str:
-    """For people who look who has taken over, and never the same twice."""
+    """Return a unique name for this process that lets an operator identify which relay has taken
+    over.
+    """
     return f"{socket.gethostname()}:{os.getpid()}:{token_hex(4)}"

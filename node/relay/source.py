@@ -1,4 +1,6 @@
-"""The books' database as the relay's source: whether it is there, whose it is, and what comes next in it. Nothing is written."""
+"""Read-only access to the books database for the relay, with a check that it exists and belongs to
+the expected network.
+"""
 
 from sqlalchemy import Connection, inspect, select
 
@@ -14,7 +16,7 @@ from tallystick.node.relay.next_events import Read, Wanted, events_after
 
 
 class BooksSource:
-    """Implements `relaying.Source`."""
+    """Reads events from the books database. Implements `relaying.Source`."""
 
     def __init__(self, database: Database, genesis: Genesis, wanted: Wanted) -> None:
         self._database = database
@@ -23,17 +25,19 @@ class BooksSource:
         self._is_known = False
 
     async def after(self, place: Place, payments_max: int) -> Read:
-        """See `relaying.Source`. `OperationalError` while there are no books yet, `Misplaced` for those of another network."""
+        """Return the events after `place`. Raise `OperationalError` if the database is not
+        initialized yet, or `Misplaced` if it belongs to another network.
+        """
         await self._know()
         return await self._books.ask(events_after, self._wanted, place, payments_max)
 
     async def newest(self) -> AsOf:
-        """Up to where the books have come."""
+        """Return the latest block in the books database."""
         await self._know()
         return await self._books.ask(_newest)
 
     async def _know(self) -> None:
-        """Look once whose books these are."""
+        """Check, on first use, that the database belongs to the expected network."""
         if self._is_known:
             return
         network = await self._database.read(_network)
@@ -41,7 +45,8 @@ class BooksSource:
             raise OperationalError(NOT_BEGUN)
         if network != genesis_hash(self._books.genesis):
             raise Misplaced(
-                "the books' database is of another network than the network.json that books.toml names"
+                "the books database belongs to a different network than the network.json "
+                "configured in books.toml"
             )
         self._is_known = True
 
@@ -51,7 +56,9 @@ def _newest(look: Look) -> AsOf:
 
 
 def _network(connection: Connection) -> bytes | None:
-    """Return the hash of the genesis document that the books belong to; None: there are none."""
+    """Return the genesis hash stored in the books database, or None if the database is not
+    initialized.
+    """
     if not inspect(connection).has_table(GENERATIONS.name):
         return None
     return connection.execute(select(GENERATIONS.c.genesis).limit(1)).scalar()

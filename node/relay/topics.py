@@ -1,4 +1,4 @@
-"""The two topics of a relay: the events, and beside them how far they have come. Made if they are not there."""
+"""Creates the relay's two Kafka topics, for events and for the position, if they are missing."""
 
 from typing import Any, Final
 
@@ -10,15 +10,18 @@ from tallystick.node.relay.connecting import end_client
 from tallystick.node.relay.faults import Misplaced
 
 POSITION_SETTINGS: Final = {"cleanup.policy": "compact", "segment.bytes": "16777216"}
-"""Of its records only the newest counts. Kafka removes the others from segments that are full, so these are small."""
+"""Settings for the position topic, in which only the latest record matters. Segments are small
+because Kafka compacts only full segments.
+"""
 
 
 DAY_MS: Final = 86_400_000
 
 
 def entries_settings(config: RelayConfig) -> dict[str, str]:
-    """Of the topic of events. Without them Kafka deletes events after seven days, or as its brokers are set, and whoever adds up balances
-    from the beginning gets wrong ones."""
+    """Return the settings for the event topic. Without them, Kafka's default retention (normally
+    seven days) would delete events, and balances computed from the topic would be wrong.
+    """
     keep_ms = config.keep_days * DAY_MS or -1
     return {"cleanup.policy": "delete", "retention.ms": str(keep_ms), "retention.bytes": "-1"}
 
@@ -28,7 +31,9 @@ def position_topic(topic: str) -> str:
 
 
 async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
-    """Return once both topics exist. `Misplaced` says which command makes them if this relay may not."""
+    """Ensure that both topics exist. If one is missing and `create_topics` is off, raise
+    `Misplaced` with the commands that create them.
+    """
     admin = AIOKafkaAdminClient(**options)
     await admin.start()
     try:
@@ -36,7 +41,7 @@ async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
         missing = [each for each in _wanted(config) if each.name not in there]
         if missing and not config.create_topics:
             raise Misplaced(
-                "\n".join(("these topics are missing; make them with", *commands(config)))
+                "\n".join(("the relay's topics are missing; create them with:", *commands(config)))
             )
         if missing:
             answer = await admin.create_topics(missing)
@@ -48,9 +53,7 @@ async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
 
 
 def _wanted(config: RelayConfig) -> list[NewTopic]:
-    assignments: dict[
-        int, list[int]
-    ] = {}  # aiokafka takes "as many replicas as usual" only with it
+    assignments: dict[int, list[int]] = {}  # aiokafka needs this to use the default replication
     given = assignments if config.replicas == -1 else None
     return [
         NewTopic(config.topic, config.partitions, config.replicas, given, entries_settings(config)),
@@ -59,7 +62,7 @@ def _wanted(config: RelayConfig) -> list[NewTopic]:
 
 
 def commands(config: RelayConfig) -> list[str]:
-    """Return the commands of Kafka's own tool that make both topics."""
+    """Return the `kafka-topics.sh` commands that create both topics."""
     begin = (
         f"kafka-topics.sh --bootstrap-server {config.brokers[0]} --create --if-not-exists --topic"
     )

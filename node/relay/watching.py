@@ -1,4 +1,6 @@
-"""Where people and Prometheus look how a relay goes: `/healthz`, `/readyz` and `/metrics` over plain HTTP. No payment is told there."""
+"""The relay's monitoring endpoints over plain HTTP: `/healthz`, `/readyz` and `/metrics`. They
+expose no payment data.
+"""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -17,20 +19,20 @@ from tallystick.node.runtime.process_metrics import ProcessMetrics
 Reading = tuple[str, str, Callable[[Progress], float]]
 
 _GAUGES: Final[tuple[Reading, ...]] = (
-    ("relay_publishes", "1 while events go on to the topic, 0 while the relay waits.", lambda of: not of.waits),
-    ("relay_height", "Every event up to this block is in the topic.", lambda of: of.published.height),
-    ("relay_lag_blocks", "Blocks that the books have and the topic has not.", lambda of: of.lag_blocks),
-    ("relay_lag_seconds", "By how much the topic's newest block is older than the books'.", lambda of: of.lag_ms / 1000),
+    ("relay_publishes", "1 while the relay is publishing, 0 while it is blocked.", lambda of: not of.waits),
+    ("relay_height", "Height up to which all events have been published.", lambda of: of.published.height),
+    ("relay_lag_blocks", "Blocks in the books database that have not been published yet.", lambda of: of.lag_blocks),
+    ("relay_lag_seconds", "Time between the last published block and the latest block in the books database.", lambda of: of.lag_ms / 1000),
 )  # fmt: skip
 _COUNTERS: Final[tuple[Reading, ...]] = (
     ("relay_events", "Events published.", lambda of: of.events),
     ("relay_transactions", "Transactions committed.", lambda of: of.transactions),
-    ("relay_interruptions", "Times that Kafka failed and the relay began anew.", lambda of: of.interruptions),
+    ("relay_interruptions", "Number of times the relay reconnected after a Kafka failure.", lambda of: of.interruptions),
 )  # fmt: skip
 
 
 class Meters(Collector):
-    """Reads the progress when somebody scrapes."""
+    """Prometheus collector that reports the relay's status."""
 
     def __init__(self, progress: Progress) -> None:
         self._progress = progress
@@ -43,12 +45,14 @@ class Meters(Collector):
 
 
 class Door:
-    """The address."""
+    """The relay's HTTP server for health checks and metrics."""
 
     def __init__(
         self, progress: Progress, listen: str, newest: Callable[[], Awaitable[AsOf]]
     ) -> None:
-        """`listen`: `HOST:PORT`, or empty for none. `newest` asks the books how far they are, since a relay that waits does not."""
+        """Create the server. `listen` is `HOST:PORT`, or empty to disable it. `newest` fetches the
+        latest block from the books database, which a blocked relay does not poll.
+        """
         self._progress = progress
         self._newest = newest
         self._listen = listen
@@ -74,7 +78,7 @@ class Door:
         return app
 
     async def start(self) -> None:
-        """Listen. `OperationalError` if the address cannot be had."""
+        """Start listening. Raise `OperationalError` if the address cannot be bound."""
         if not self._listen:
             return
         self._runner = web.AppRunner(self.app(), access_log=None)
@@ -93,7 +97,9 @@ class Door:
         return web.json_response({"status": "ok"})
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        """200 while events go on, 503 with the reason while the relay waits."""
+        """Respond with 200 while the relay is publishing, or 503 with the reason while it is
+        blocked.
+        """
         progress = await self._seen()
         document = {
             "ready": not progress.waits,
@@ -109,7 +115,9 @@ class Door:
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")
 
     async def _seen(self) -> Progress:
-        """The progress, with the books' height of now if their database answers."""
+        """Return the relay's status, updated with the latest block if the books database is
+        reachable.
+        """
         with suppress(OperationalError, Refused):
             self._progress.see(await self._newest())
         return self._progress

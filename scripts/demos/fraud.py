@@ -201,7 +201,7 @@ class Story:
         drifts = self.soon(lambda: self.network.metrics(FRAUD)["tallystick_fraud_feature_drift"])
         code, _ = self.terminal.run("fraud", "status")
         held = self.stage.check(bool(drifts) and code == 1, "drift was detected, and the metric for the drift alert is raised")  # fmt: skip
-        self.terminal.run("fraud", "back", *by("ben"))
+        self.terminal.run("fraud", "rollback", *by("ben"))
         is_back = self.soon(lambda: not self.network.said("fraud", "status")["is_approved"])
         self.facts["features that drifted"] = int(drifts or 0)
         return (

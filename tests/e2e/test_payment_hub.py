@@ -196,7 +196,7 @@ def test_the_page_does_what_it_says(net, monkeypatch):
     for line in prepare:
         run(line.replace("iso.bank-a.example:7691", f"127.0.0.1:{port}"))
     other_config = f"--config {other.config}"
-    run(f"tallystick iso know hub-card.json {other_config}")
+    run(f"tallystick iso trust hub-card.json {other_config}")
 
     by_folder, by_shell = str(uuid.uuid4()), str(uuid.uuid4())
     send = re.search(r"`(tallystick iso send .*?)`", PAGE)[1]

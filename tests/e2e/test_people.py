@@ -71,9 +71,11 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     assert "Amtsgericht" in run(f"{erase} --yes", 1)
     run(free)
     assert holding(net.folder) == set()
-    assert "--request names him" in run(f"{erase} --yes --request 17/mustermann", 1)
+    assert "--request contains the person's name" in run(
+        f"{erase} --yes --request 17/mustermann", 1
+    )
     assert "payees" in run(f"{erase} --yes --json")
-    assert "nobody is known" in run(show, 1)
+    assert "no person matches" in run(show, 1)
     assert holding(net.folder) == set()
 
     certificate = net.folder / "erased-2026-17.json"

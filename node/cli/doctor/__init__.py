@@ -1,1 +1,3 @@
-"""`tallystick doctor`: looks at a machine and a node's files, and says what a person should mend."""
+"""The `tallystick doctor` command, which checks a machine and a node's files and reports what the
+operator should fix.
+"""

@@ -1,4 +1,6 @@
-"""Runs `tallystick node check` as another user, since root may read and write what a service's user may not."""
+"""Runs `tallystick node check` as the service's user, because root can access files that this user
+cannot.
+"""
 
 import json
 import subprocess
@@ -7,31 +9,35 @@ from dataclasses import dataclass
 from pathlib import Path
 
 CHECK_SECONDS_MAX = 600.0
-"""The check of a stopped node copies its ledger's newest files and opens it."""
+"""Timeout for the check. For a stopped node, it copies the newest ledger files and opens the
+ledger.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """What `node check` said."""
+    """The result of `tallystick node check`."""
 
     stops: tuple[str, ...]
-    """What would make the start fail."""
+    """Problems that would prevent the node from starting."""
     links: tuple[str, ...] = ()
-    """What would keep one peer from being connected."""
+    """Problems that would prevent a connection to one peer."""
     is_running: bool = False
 
 
 def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) -> Checked:
-    """Check a configuration with the rights of a user. Only root may name another one than itself."""
+    """Run `tallystick node check` on `config` as the given user and group. Only root can specify
+    another user.
+    """
     command = [program, "-m", "tallystick", "node", "check", "--json", "--config", str(config)]
     try:
         done = subprocess.run(  # noqa: S603  # our own program
             command, user=uid, group=gid, extra_groups=(), cwd="/", capture_output=True, text=True, check=False, timeout=CHECK_SECONDS_MAX
         )  # fmt: skip
     except OSError as error:
-        return Checked((f"{program} cannot be run by the node's user: {error.strerror}",))
+        return Checked((f"the node's user cannot run {program}: {error.strerror}",))
     except subprocess.TimeoutExpired:
-        return Checked((f"the check has not ended within {CHECK_SECONDS_MAX:.0f} s",))
+        return Checked((f"the check timed out after {CHECK_SECONDS_MAX:.0f} s",))
     try:
         document = json.loads(done.stdout or done.stderr)
         if "errors" in document:
@@ -40,4 +46,4 @@ def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) ->
         return Checked(tuple(stops), tuple(links), bool(document["running"]))
     except (ValueError, KeyError, TypeError):
         last = (done.stderr or done.stdout).strip().splitlines()[-1:] or [f"exit code {done.returncode}"]  # fmt: skip
-        return Checked((f"the check itself failed: {last[0]}",))
+        return Checked((f"the check could not be run: {last[0]}",))

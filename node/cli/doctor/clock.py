@@ -1,6 +1,7 @@
-"""Whether a time server keeps this machine's clock (adjtimex(2)).
+"""Checks whether this machine's clock is synchronized with a time server (adjtimex(2)).
 
-Blocks bear times, and members refuse those that are too far from their own clocks: half a second unless genesis says otherwise.
+Validators reject blocks whose timestamps are too far from their own clocks. The limit is half a
+second unless the genesis document sets another.
 """
 
 import ctypes
@@ -11,13 +12,13 @@ from typing import Final
 from tallystick.node.cli.doctor.findings import Finding, mend, ok, unseen
 
 PRECISION_MS: Final = 500
-"""What genesis allows between two members' clocks unless it says otherwise."""
+"""Default limit on the clock skew between two validators."""
 _UNSYNCHRONISED: Final = 0x40
 """STA_UNSYNC of linux/timex.h."""
 
 
 class _Timex(ctypes.Structure):
-    """The first fields of the kernel's struct timex, and room for the others."""
+    """The leading fields of the kernel's `struct timex`, with padding for the rest."""
 
     _fields_ = (
         ("modes", ctypes.c_uint),
@@ -31,7 +32,9 @@ class _Timex(ctypes.Structure):
 
 
 def kernel_clock() -> tuple[bool, int]:
-    """Return whether the clock is in step with a time server, and its largest error in microseconds as the kernel knows it. Changes nothing."""
+    """Return whether the clock is synchronized, and the kernel's maximum error estimate in
+    microseconds. This call is read-only.
+    """
     said = _Timex()
     if ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.byref(said)) < 0:
         number = ctypes.get_errno()
@@ -42,16 +45,18 @@ def kernel_clock() -> tuple[bool, int]:
 def look_at_clock(
     read: Callable[[], tuple[bool, int]] = kernel_clock, precision_ms: int = PRECISION_MS
 ) -> Finding:
-    """Judge this machine's clock. `precision_ms`: how far members' clocks may be apart."""
+    """Check this machine's clock against `precision_ms`, the maximum clock skew allowed between
+    validators.
+    """
     install = "apt-get install chrony"
     try:
         in_step, error_us = read()
     except (OSError, AttributeError) as error:
         return unseen("clock", str(error), "timedatectl")
     if not in_step:
-        return mend("clock", "no time server keeps it in step", install)
+        return mend("clock", "not synchronized with a time server", install)
     if error_us > precision_ms * 1_000:
         return mend(
-            "clock", f"it may be wrong by {error_us / 1e6:.1f} s; members allow {precision_ms} ms", install
+            "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install
         )  # fmt: skip
-    return ok("clock", f"a time server keeps it, to {max(1, error_us // 1_000)} ms at worst")
+    return ok("clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms")

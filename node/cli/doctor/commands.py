@@ -1,4 +1,4 @@
-"""The command `tallystick doctor`."""
+"""The `tallystick doctor` command."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,20 +11,23 @@ from tallystick.node.cli.options import Json, settings_of
 from tallystick.node.cli.output import say
 
 DATA = Path("/var/lib/tallystick")
-"""Where data lies on a machine that has no configuration yet."""
+"""The data directory that is checked when no configuration is given."""
 EXIT_CODES = {Verdict.OK: 0, Verdict.MEND: 1, Verdict.LOOK: 3}
 
 
 def doctor(
     config: Annotated[
         Path | None,
-        typer.Option("--config", help="A node.toml: its files and its peers are looked at, too."),
+        typer.Option(
+            "--config", help="Path to node.toml, to also check the node's files and peers."
+        ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Look at this machine, and say what a person should mend before a node runs on it, each with a command that helps.
+    """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
-    Changes nothing. Exit codes: 0 all is well; 3 there is something to look at; 1 something to mend.
+    Changes nothing. Exit codes: 0 all checks passed; 3 there are warnings (look); 1 there are
+    problems to fix (mend).
     """
     findings = list(_findings(config, as_json))
     worst = max(finding.verdict for finding in findings)

@@ -1,17 +1,17 @@
-"""What a check of the doctor says: one line with a verdict, and a command that helps."""
+"""The result type of `tallystick doctor` checks: a severity, a message and a suggested fix."""
 
 from dataclasses import dataclass
 from enum import IntEnum
 
 
 class Verdict(IntEnum):
-    """In the order of urgency."""
+    """The severity of a finding, in increasing order."""
 
     OK = 0
     LOOK = 1
-    """It works, or nobody could tell; a person should look at it."""
+    """A warning: the operator should review it, or the check could not be run."""
     MEND = 2
-    """It keeps a node from running, or will cost money or data."""
+    """An error that prevents the node from running, or risks losing funds or data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,24 +22,24 @@ class Finding:
     verdict: Verdict
     says: str
     do: str = ""
-    """A command or a setting that mends it; empty if `says` is all there is to say."""
+    """A command or setting that fixes the problem, or empty if there is no suggestion."""
 
 
 def ok(about: str, says: str) -> Finding:
-    """A finding that needs nothing."""
+    """Return a finding for a check that passed."""
     return Finding(about, Verdict.OK, says)
 
 
 def look(about: str, says: str, do: str = "") -> Finding:
-    """A finding for a person to think about."""
+    """Return a warning for the operator to review."""
     return Finding(about, Verdict.LOOK, says, do)
 
 
 def mend(about: str, says: str, do: str = "") -> Finding:
-    """A finding that must not stay."""
+    """Return an error that the operator must fix."""
     return Finding(about, Verdict.MEND, says, do)
 
 
 def unseen(about: str, why: str, do: str = "") -> Finding:
-    """A check that could not look, which is no all-clear."""
-    return Finding(about, Verdict.LOOK, f"could not be looked at: {why}", do)
+    """Return a warning for a check that could not be run, which must not count as a pass."""
+    return Finding(about, Verdict.LOOK, f"could not be checked: {why}", do)

@@ -1,4 +1,4 @@
-"""Who listens on a TCP port of this machine (proc_pid_net(5))."""
+"""Finds the process that listens on a local TCP port (proc_pid_net(5))."""
 
 from pathlib import Path
 
@@ -7,7 +7,9 @@ _LISTENS = "0A"
 
 
 def listener(port: int, proc: Path = Path("/proc")) -> str:
-    """Return who listens on a port, as "nginx (PID 12)"; empty if nobody does. Only root sees other users' processes."""
+    """Return the process that listens on `port`, such as "nginx (PID 12)", or "" if there is none.
+    Only root can identify other users' processes.
+    """
     sockets = {f"socket:[{inode}]" for inode in _inodes(port, proc)}
     if not sockets:
         return ""
@@ -17,12 +19,12 @@ def listener(port: int, proc: Path = Path("/proc")) -> str:
                 name = (process / "comm").read_text("utf-8", "replace").strip()
                 return f"{name} (PID {process.name})"
         except OSError:
-            continue  # it has ended, or is another user's
-    return "a process of another user"
+            continue  # it has exited or belongs to another user
+    return "another user's process"
 
 
 def _inodes(port: int, proc: Path) -> set[str]:
-    """The inodes of the sockets that listen on a port."""
+    """Return the inodes of the sockets that listen on `port`."""
     found = set()
     for table in ("tcp", "tcp6"):
         try:

@@ -1,6 +1,7 @@
-"""Memory, swap, processors and open files, as the kernel tells of them in /proc and /sys.
+"""Checks the kernel, CPUs, memory, swap and open file limits, using /proc and /sys.
 
-Decided here: from which values on a person should act. `root` is where those folders lie; `/` on a machine that runs.
+This module defines the thresholds for warnings and errors. `root` is the directory that contains
+/proc and /sys, normally `/`.
 """
 
 import os
@@ -15,15 +16,17 @@ from tallystick.node.cli.doctor.findings import Finding, look, mend, ok, unseen
 from tallystick.node.runtime.supervisor import OPEN_FILES_WANTED
 
 MEMORY_MB_MIN: Final = 1_024
-"""A node needs 150 to 250 MB for its first millions of payments, 500 MB with a million accounts, and as much again for files in the cache."""
+"""Minimum memory. A node needs 150 to 250 MB for its first few million payments, 500 MB with a
+million accounts, and as much again for the page cache.
+"""
 MEMORY_MB_WANTED: Final = 2_048
 KERNEL_MIN: Final = (5, 10)
-"""Of Debian 11. Older ones get no fixes any more."""
+"""The oldest supported kernel, that of Debian 11. Older kernels no longer receive fixes."""
 CORES_WANTED: Final = 2.0
 
 
 def look_at_machine(root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield what there is to say about this machine."""
+    """Yield the findings for this machine's kernel and resources."""
     yield _kernel()
     yield _processors(root)
     yield _memory(root)
@@ -37,9 +40,11 @@ def _kernel() -> Finding:
     numbers = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
     said = f"{platform.system()} {release}, {platform.machine()}"
     if platform.system() != "Linux":
-        return mend("system", f"{said}: nodes run on Linux")
+        return mend("system", f"{said}: nodes require Linux")
     if numbers < KERNEL_MIN:
-        return look("system", f"{said}: this kernel gets no fixes any more", "apt-get full-upgrade")
+        return look(
+            "system", f"{said}: this kernel no longer receives fixes", "apt-get full-upgrade"
+        )
     return ok("system", said)
 
 
@@ -49,9 +54,11 @@ def _processors(root: Path) -> Finding:
         quota, _, period = limit.partition(" ")
         if quota.isdigit() and period.isdigit():
             cores = min(cores, int(quota) / int(period))
-    said = f"{cores:g} may be used"
+    said = f"{cores:g} available"
     if cores < CORES_WANTED:
-        return look("processors", f"{said}: enough to follow, too few to settle much")
+        return look(
+            "processors", f"{said}: enough to follow the network, but not for high throughput"
+        )
     return ok("processors", said)
 
 
@@ -66,11 +73,14 @@ def _memory(root: Path) -> Finding:
     usable_mb = min([there_mb, *limits])
     said = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
     if limits and min(limits) < there_mb:
-        said = f"a control group allows {usable_mb:,} MB of {there_mb:,}"
+        said = f"limited by a cgroup to {usable_mb:,} MB of {there_mb:,}"
     if usable_mb < MEMORY_MB_MIN:
-        return mend("memory", f"{said}; a node wants {MEMORY_MB_WANTED:,}")
+        return mend("memory", f"{said}; {MEMORY_MB_WANTED:,} MB are recommended")
     if usable_mb < MEMORY_MB_WANTED or free_mb < MEMORY_MB_MIN // 2:
-        return look("memory", f"{said}; a node with many accounts wants {MEMORY_MB_WANTED:,}")
+        return look(
+            "memory",
+            f"{said}; {MEMORY_MB_WANTED:,} MB are recommended for a node with many accounts",
+        )
     return ok("memory", said)
 
 
@@ -86,9 +96,11 @@ def _swap(root: Path) -> Finding:
     ]
     if disks:
         return look(
-            "swap", f"{', '.join(disks)}: keys in memory may reach the disk in clear", "swapoff -a"
+            "swap",
+            f"{', '.join(disks)}: keys in memory could be swapped to disk unencrypted",
+            "swapoff -a",
         )
-    return ok("swap", "none that writes memory to a disk in clear")
+    return ok("swap", "no unencrypted swap on disk")
 
 
 def _overcommit(root: Path) -> Finding:
@@ -97,9 +109,9 @@ def _overcommit(root: Path) -> Finding:
     except OSError as error:
         return unseen("overcommit", str(error))
     if mode == "2":
-        return look("overcommit", "the kernel promises no more memory than it has: a database may be refused what it only reserves",
+        return look("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
                     "sysctl vm.overcommit_memory=0")  # fmt: skip
-    return ok("overcommit", "memory is given when it is used")
+    return ok("overcommit", "enabled")
 
 
 def _open_files(root: Path) -> Finding:
@@ -107,7 +119,8 @@ def _open_files(root: Path) -> Finding:
     if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_WANTED:
         return look(
             "open files",
-            f"at most {hard:,} here, a node wants {OPEN_FILES_WANTED:,}; a service that `tallystick node install` made has them",
+            f"the limit is {hard:,}, but a node needs {OPEN_FILES_WANTED:,}; `tallystick node "
+            "install` sets this for the service",
             f"ulimit -Hn {OPEN_FILES_WANTED}",
         )
     try:
@@ -115,18 +128,20 @@ def _open_files(root: Path) -> Finding:
     except (OSError, ValueError) as error:
         return unseen("open files", str(error))
     if most - used < OPEN_FILES_WANTED:
-        return mend("open files", f"the machine has {used:,} of {most:,} open", f"sysctl fs.file-max={most * 4}")  # fmt: skip
-    return ok("open files", f"a process may open {OPEN_FILES_WANTED:,}")
+        return mend("open files", f"{used:,} of the system-wide limit of {most:,} are in use", f"sysctl fs.file-max={most * 4}")  # fmt: skip
+    return ok("open files", f"a process can open {OPEN_FILES_WANTED:,} files")
 
 
 def _meminfo(root: Path) -> dict[str, int]:
-    """The numbers of /proc/meminfo, most of them in kB."""
+    """Parse /proc/meminfo. Most values are in kB."""
     lines = (root / "proc/meminfo").read_text().splitlines()
     return {name: int(rest.split()[0]) for name, _, rest in (line.partition(":") for line in lines)}
 
 
 def _limits(root: Path, name: str) -> Iterator[str]:
-    """The values of a control group's file for this process's group and those above it (cgroups(7), version 2)."""
+    """Yield the contents of a cgroup file for this process's cgroup and its ancestors (cgroups(7),
+    version 2).
+    """
     try:
         groups = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:

@@ -1,6 +1,7 @@
-"""One node's files: what `tallystick node check` says of them, whose they are, who holds its ports, until when its certificate is good.
+"""Checks one node: the result of `tallystick node check`, file ownership, ports and certificate
+expiry.
 
-Not here: what a start checks (`running.checking`).
+The startup checks themselves are in `node.cli.running.checking`.
 """
 
 import os
@@ -30,7 +31,9 @@ EXPIRES_SOON = timedelta(days=30)
 
 
 def precision_ms_of(settings: NodeConfig) -> int:
-    """How far the network lets clocks be apart; the usual value if genesis cannot be read."""
+    """Return the network's maximum clock skew, or the default if the genesis document cannot be
+    read.
+    """
     try:
         return genesis_of(settings).parameters.precision_ms
     except OperationalError:
@@ -38,12 +41,12 @@ def precision_ms_of(settings: NodeConfig) -> int:
 
 
 def look_at_node(settings: NodeConfig) -> Iterator[Finding]:
-    """Yield what there is to say about one node's configuration, files and peers."""
+    """Yield the findings for a node's configuration, files and peers."""
     try:
         uid, gid = _owner(settings)
         owners = _owners(settings, uid)
         if os.geteuid() not in (0, uid):
-            raise PermissionError(f"they are {_name(uid)}'s")
+            raise PermissionError(f"they belong to {_name(uid)}")
     except OSError as error:
         yield unseen("node's files", error.strerror or str(error), "run this as root or as the node's user")  # fmt: skip
         yield _certificate(settings.tls_certificate)
@@ -58,14 +61,16 @@ def look_at_node(settings: NodeConfig) -> Iterator[Finding]:
 
 
 def _owner(settings: NodeConfig) -> tuple[int, int]:
-    """Whose node it is: user and group of its data folder, or of its key before there is one."""
+    """Return the uid and gid that own the node's data directory, or its TLS key if that directory
+    does not exist yet.
+    """
     place = settings.data if settings.data.exists() else settings.tls_key
     facts = place.stat()
     return facts.st_uid, facts.st_gid
 
 
 def _owners(settings: NodeConfig, uid: int) -> Finding:
-    """Whether all that the node writes, and its keys, belong to one user who is not root."""
+    """Check that the node's keys and writable files all belong to one non-root user."""
     paths = (
         settings.data,
         settings.guard,
@@ -74,20 +79,24 @@ def _owners(settings: NodeConfig, uid: int) -> Finding:
         settings.checkpoint_key,
     )
     there = [path for path in paths if path is not None and path.exists()]
-    # Upkeep that root has run leaves files of root's in the data folder.
+    # Maintenance commands run as root leave root-owned files in the data directory.
     inside = user_entries_below(settings.data)
     first = next((path for path in (*there, *inside) if _uid(path, uid) != uid), None)
     group = "observer" if settings.role == "observer" else "node"
     install = f"tallystick {group} install --config {quote(str(settings.source))}"
     if first is not None:
-        return mend("owner", f"the data is {_name(uid)}'s, but {first} is {_name(_uid(first, uid))}'s", install)  # fmt: skip
+        return mend("owner", f"the data belongs to {_name(uid)}, but {first} belongs to {_name(_uid(first, uid))}", install)  # fmt: skip
     if uid == 0:
-        return look("owner", "keys and data are root's: a node needs no such rights", install)
-    return ok("owner", f"keys and data are {_name(uid)}'s")
+        return look(
+            "owner",
+            "keys and data belong to root, but a node does not need root privileges",
+            install,
+        )
+    return ok("owner", f"keys and data belong to {_name(uid)}")
 
 
 def _uid(path: Path, gone: int) -> int:
-    """Whose a file is; `gone` if there is none any more, since a node that runs deletes files."""
+    """Return a file's owner, or `gone` if the running node has deleted the file in the meantime."""
     try:
         return path.lstat().st_uid
     except FileNotFoundError:
@@ -102,7 +111,7 @@ def _name(uid: int) -> str:
 
 
 def _checked(settings: NodeConfig, checked: Checked) -> Iterator[Finding]:
-    """Yield what `node check` has said, with the name of whoever holds a port."""
+    """Convert the result of `node check` into findings, naming the process that occupies a port."""
     wanted = {
         f"cannot listen on {host}:{port}:": port
         for host, port in (
@@ -114,44 +123,48 @@ def _checked(settings: NodeConfig, checked: Checked) -> Iterator[Finding]:
         start = next((start for start in wanted if sentence.startswith(start)), None)
         holder = "" if start is None else listener(wanted[start])
         if start is not None and holder:
-            taken = f"{wanted[start]} is taken by {holder}"
-            yield mend("port", taken, "end that, or choose another in node.toml")
+            taken = f"{wanted[start]} is in use by {holder}"
+            yield mend("port", taken, "stop that process, or choose another port in node.toml")
         else:
             yield mend("configuration", sentence)
     for sentence in checked.links:
         yield mend("peer's files", sentence)
     if not checked.stops and not checked.links:
         rest = "" if checked.is_running else ", and its ports are free"
-        yield ok("configuration", f"`tallystick node check` finds nothing wrong{rest}")
+        yield ok("configuration", f"`tallystick node check` found no problems{rest}")
     if checked.is_running:
         yield _readiness(settings)
 
 
 def _readiness(settings: NodeConfig) -> Finding:
-    """What the running node says of itself."""
+    """Query the running node's `/readyz` endpoint and return the result as a finding."""
     try:
         said = ask_node(settings, "/readyz", None)
     except (OSError, ValueError, HTTPException) as error:
-        return mend("node", f"a process uses its data, but nobody answers at its address: {error}")
+        return mend(
+            "node", f"a process is using the data directory, but the API does not respond: {error}"
+        )
     if said.get("ready"):
-        return ok("node", "it runs, and is ready")
+        return ok("node", "running and ready")
     missing = said.get("missing")
-    why = "; ".join(map(str, missing)) if isinstance(missing, list) else "it does not say why"
-    return look("node", f"it runs, and is not ready: {why}")
+    why = "; ".join(map(str, missing)) if isinstance(missing, list) else "no reason given"
+    return look("node", f"running but not ready: {why}")
 
 
 def _certificate(path: Path) -> Finding:
-    """Until when clients that look at dates take our certificate. Nodes do not look at them."""
+    """Check when the node's TLS certificate expires. Some clients check this date; other nodes do
+    not.
+    """
     try:
         ends = x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc
     except (OSError, ValueError) as error:
         return unseen("certificate", str(error))
     left = ends - datetime.now(UTC)
-    said = f"good until {ends:%Y-%m-%d}"
+    said = f"valid until {ends:%Y-%m-%d}"
     if left < timedelta(0):
         return mend(
-            "certificate", f"it ended on {ends:%Y-%m-%d}: clients that look at dates refuse it"
+            "certificate", f"expired on {ends:%Y-%m-%d}: clients that check expiry will reject it"
         )
     if left < EXPIRES_SOON:
-        return look("certificate", f"{said}: make a new one for the same key in time")
+        return look("certificate", f"{said}: renew it for the same key before then")
     return ok("certificate", said)

@@ -1,7 +1,8 @@
-"""Whether the configured peers answer this node's key, and what their clocks say.
+"""Checks that the configured peers accept this node's certificate and that their clocks agree with
+ours.
 
-It asks as a node does that dials: over TLS with both certificates, at the address that node.toml names, and no other. A peer answers any
-request with the time of its clock in whole seconds, so only larger differences show.
+The check connects as a node would: with mutual TLS, and only to the address in node.toml. Peers
+report their time in whole seconds, so only larger clock differences are detected.
 """
 
 import http.client
@@ -27,7 +28,9 @@ AT_ONCE = 16
 def look_at_peers(
     me: NodeId, identity: Identity, peers: Sequence[Peer], precision_ms: int
 ) -> Iterator[Finding]:
-    """Yield a finding for each peer that has an address. `precision_ms`: how far clocks may be apart."""
+    """Yield a finding for each peer that has an address. `precision_ms` is the maximum allowed
+    clock skew.
+    """
     asked = [peer for peer in peers if peer.host and pin_fault(peer) is None]
     with ThreadPoolExecutor(AT_ONCE) as pool:
         yield from pool.map(partial(_ask, me, identity, precision_ms), asked)
@@ -35,7 +38,7 @@ def look_at_peers(
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """A peer's answer, and between which moments of our clock it came."""
+    """A peer's HTTP response, with the local times at which the request started and ended."""
 
     status: int
     date: str
@@ -44,16 +47,19 @@ class _Answer:
 
 
 def _ask(me: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
-    """Ask one peer, and judge what it does."""
+    """Connect to one peer and return the finding."""
     about, place = f"peer {peer.name}", f"{peer.host}:{peer.port}"
     try:
         answer = _request(identity, peer)
     except (OSError, http.client.HTTPException, OperationalError) as error:
         return _silent(about, place, error)
     if answer.status == http.client.GONE:
-        return mend(about, f"{place} says that this node is a member no more")
+        return mend(about, f"{place} reports that this node is no longer a validator")
     if answer.status == http.client.FORBIDDEN and dials(me, peer.node):
-        return mend(about, f"{place} lists another key for this node: give that bank its tls.crt")
+        return mend(
+            about,
+            f"{place} has a different key pinned for this node: send that bank this node's tls.crt",
+        )
     return _clock(about, place, answer, precision_ms)
 
 
@@ -72,24 +78,28 @@ def _request(identity: Identity, peer: Peer) -> _Answer:
 
 
 def _silent(about: str, place: str, error: Exception) -> Finding:
-    """Why a peer gave no answer, as far as the error says."""
+    """Return a finding that explains a failed connection to a peer."""
     match error:
         case OperationalError():
             return unseen(about, str(error))
         case ssl.SSLCertVerificationError():
-            return mend(about, f"{place} shows another certificate than the one that we have of it")
+            return mend(
+                about, f"{place} presented a different certificate than the one configured for it"
+            )
         case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE"):
-            return mend(about, f"whoever listens at {place} is no node")
+            return mend(about, f"the server at {place} is not a Tallystick node")
         case ssl.SSLError() | ConnectionResetError() | http.client.HTTPException():
-            why = "that bank has not added this node to its peers, or its node has not read them again"
-            return mend(about, f"{place} does not know this node's certificate: {why}")
+            why = (
+                "that bank has not added this node as a peer, or has not reloaded its configuration"
+            )
+            return mend(about, f"{place} does not accept this node's certificate: {why}")
         case OSError(strerror=why):
-            return look(about, f"{place} does not answer: {why or error}. Is it down, or a firewall between?")  # fmt: skip
+            return look(about, f"{place} does not respond: {why or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
     return look(about, f"{place}: {error}")
 
 
 def _clock(about: str, place: str, answer: _Answer, precision_ms: int) -> Finding:
-    """Judge the peer's clock by the date that it gave, which is cut to whole seconds."""
+    """Check the peer's clock using its `Date` header, which is truncated to whole seconds."""
     try:
         said = parsedate_to_datetime(answer.date).timestamp()
     except ValueError:
@@ -97,5 +107,5 @@ def _clock(about: str, place: str, answer: _Answer, precision_ms: int) -> Findin
     apart = max(said - answer.ended, answer.began - (said + 1), 0.0)
     if apart * 1_000 > precision_ms:
         word = "ahead of" if said > answer.ended else "behind"
-        return mend(about, f"{place} answers, but its clock is {apart:.1f} s or more {word} ours", "timedatectl")  # fmt: skip
-    return ok(about, f"{place} answers, and its clock agrees to the second")
+        return mend(about, f"{place} answers, but its clock is at least {apart:.1f} s {word} ours", "timedatectl")  # fmt: skip
+    return ok(about, f"{place} answers, and its clock is within a second of ours")

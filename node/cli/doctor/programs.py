@@ -1,4 +1,6 @@
-"""Versions of Python, OpenSSL and the package, and whether its compiled functions are there."""
+"""Checks the versions of Python, OpenSSL and Tallystick, and that the required libraries and C
+extensions are installed.
+"""
 
 import platform
 import ssl
@@ -17,16 +19,16 @@ COMPILED: Final = (
     "tallystick.node.storage._entries",
     "tallystick.node.storage._rows",
 )
-"""Each has a version in Python with the same results, which takes longer."""
+"""The optional C extensions. Each has a slower Python fallback with identical results."""
 LIBRARIES: Final = ("aiohttp", "cryptography", "coincurve", "plyvel")
 
 
 def look_at_programs() -> Iterator[Finding]:
-    """Yield what there is to say about what this node would run on."""
+    """Yield the findings for the installed software."""
     yield ok("tallystick", f"{tallystick.__version__}, on Python {platform.python_version()}")
     if ssl.OPENSSL_VERSION_INFO < (3,):
         yield look(
-            "OpenSSL", f"{ssl.OPENSSL_VERSION} gets no fixes any more", "apt-get full-upgrade"
+            "OpenSSL", f"{ssl.OPENSSL_VERSION} no longer receives fixes", "apt-get full-upgrade"
         )
     else:
         yield ok("OpenSSL", ssl.OPENSSL_VERSION)
@@ -53,7 +55,8 @@ def _compiled() -> Finding:
     if missing:
         return look(
             "compiled functions",
-            f"{len(missing)} of {len(COMPILED)} are missing: a node does the same and needs more processor time",
-            "apt-get install gcc python3-dev, then install tallystick anew",
+            f"{len(missing)} of {len(COMPILED)} C extensions are missing: the node works, but "
+            "uses more CPU",
+            "apt-get install gcc python3-dev, then reinstall tallystick",
         )
-    return ok("compiled functions", "all are there")
+    return ok("compiled functions", "all installed")

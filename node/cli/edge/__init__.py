@@ -1,1 +1,3 @@
-"""Configurations for what stands in front of a network: HAProxy for its programs, nginx for people's browsers. Exports nothing."""
+"""Generates reverse proxy configurations for a network: HAProxy for API clients and nginx for
+browsers.
+"""

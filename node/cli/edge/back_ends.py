@@ -1,6 +1,8 @@
-"""Reads from network.json what a server in front needs to know of those behind it, as words that are safe in its configuration.
+"""Reads backend servers from network.json and converts them into values that are safe to put in a
+proxy configuration.
 
-Decided here: names become labels of letters, digits and dashes, a URL becomes host and port, and what cannot be one is refused with a sentence.
+Names become labels of letters, digits and dashes, and URLs become a host and a port. Entries that
+cannot be converted raise an error.
 """
 
 import re
@@ -25,10 +27,10 @@ _HOST: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where something listens."""
+    """A host and TCP port."""
 
     host: str
-    """An IP address or a DNS name, never anything else."""
+    """A validated IP address or DNS name."""
     port: int
 
     def __str__(self) -> str:
@@ -36,34 +38,42 @@ class Address:
 
     @property
     def is_name(self) -> bool:
-        """Whether the host has to be looked up in the DNS."""
+        """Whether the host requires a DNS lookup."""
         return not _is_ip(self.host) and self.host.lower() != "localhost"
 
     def after(self, ports: int) -> "Address":
-        """The same host, so many ports further on. `OperationalError` where there is none."""
+        """Return this address with `ports` added to its port. Raise `OperationalError` if that
+        exceeds 65535.
+        """
         if self.port + ports > 65_535:
-            raise OperationalError(f"{self} leaves no room for {ports} more ports below 65536")
+            raise OperationalError(
+                f"{self}: the port is too high; the next {ports} ports must also be below 65536"
+            )
         return Address(self.host, self.port + ports)
 
 
 @dataclass(frozen=True, slots=True)
 class BackEnd:
-    """One server behind a balancer."""
+    """One server behind a load balancer."""
 
     label: str
-    """Its name as a configuration may have it; no two of one list are the same."""
+    """The server's name in the configuration, unique within its list."""
     address: Address
     certificate: Path
-    """The certificate that it must show: its own, self-signed, or its issuer's."""
+    """The certificate to verify the server against: its own self-signed one, or its CA's."""
 
 
 def address_of(text: str) -> Address:
-    """`HOST:PORT`, with an IPv6 address in brackets. `OperationalError` says what is wrong."""
+    """Parse `HOST:PORT`, with IPv6 addresses in brackets. Raise `OperationalError` if it is
+    invalid.
+    """
     return _address(f"//{text}", text, None)
 
 
 def back_ends_of(entries: Sequence[EndpointEntry], folder: Path) -> tuple[BackEnd, ...]:
-    """The servers of a list in network.json, which lies in `folder`. `OperationalError` names the entry that cannot be used."""
+    """Convert entries of the network.json in `folder` into backends. Raise `OperationalError` for
+    an unusable entry.
+    """
     labels = _labels([entry.name for entry in entries])
     return tuple(
         BackEnd(label, _url_address(entry), certificate_of(entry, folder))
@@ -72,40 +82,52 @@ def back_ends_of(entries: Sequence[EndpointEntry], folder: Path) -> tuple[BackEn
 
 
 def certificate_of(entry: EndpointEntry, folder: Path) -> Path:
-    """The whole path of the certificate that an entry names. `OperationalError` if there is none, or none that a configuration can name."""
+    """Return the absolute path of an entry's certificate. Raise `OperationalError` if it is missing
+    or the path cannot be used in a configuration file.
+    """
     if not entry.certificate:
         raise OperationalError(
-            f"{entry.name!r} names no certificate in network.json, so no health check could tell it from a stranger"
+            f"{entry.name!r} has no certificate in network.json, so health checks cannot "
+            "authenticate it"
         )
     path = (folder / entry.certificate).resolve()
     if not str(path).isprintable():
-        raise OperationalError(f"{str(path)!r}: a path in a configuration has no such characters")
+        raise OperationalError(
+            f"{str(path)!r}: the path contains characters that are not allowed in a configuration "
+            "file"
+        )
     if not path.is_file():
-        raise OperationalError(f"{path}: there is no such certificate; {entry.name!r} names it")
+        raise OperationalError(f"{path}: no such certificate file (configured for {entry.name!r})")
     return path
 
 
 def common_name(certificates: Sequence[bytes]) -> str:
-    """A host name that all these certificates (PEM) are for. `OperationalError` if there is none."""
+    """Return a host name that all of these PEM certificates cover. Raise `OperationalError` if
+    there is none.
+    """
     shared: set[str] | None = None
     for pem in certificates:
         try:
             found = x509.load_pem_x509_certificate(pem)
             names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except (ValueError, x509.ExtensionNotFound):
-            raise OperationalError("a certificate of the books is none, or names no host") from None
+            raise OperationalError(
+                "a books service certificate is invalid or has no host name"
+            ) from None
         hosts = set(names.get_values_for_type(x509.DNSName))
         shared = hosts if shared is None else shared & hosts
     usable = sorted(name for name in shared or () if _HOST.fullmatch(name))
     if not usable:
-        raise OperationalError("the certificates of the books have no host name in common")
+        raise OperationalError("the books service certificates have no host name in common")
     return "localhost" if "localhost" in usable else usable[0]
 
 
 def host_of(text: str) -> str:
-    """The text, if it is a host name or an IP address; else `OperationalError`."""
+    """Return `text` if it is a valid host name or IP address, otherwise raise
+    `OperationalError`.
+    """
     if not (_is_ip(text) or _HOST.fullmatch(text)):
-        raise OperationalError(f"{text!r} is no host name, as in books.bank.example")
+        raise OperationalError(f"{text!r} is not a valid host name, such as books.bank.example")
     return text
 
 
@@ -113,7 +135,8 @@ def _url_address(entry: EndpointEntry) -> Address:
     parts = urlsplit(entry.url)
     if parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc:
         raise OperationalError(
-            f"{entry.name!r}: {entry.url!r} has more than a host and a port, which a balancer cannot pass on"
+            f"{entry.name!r}: {entry.url!r} must contain only a host and a port to be used "
+            "behind a load balancer"
         )
     return _address(entry.url, entry.url, 443)
 
@@ -125,7 +148,7 @@ def _address(url: str, shown: str, usual_port: int | None) -> Address:
     except ValueError:
         host, port = "", None
     if port is None or not (_is_ip(host) or _HOST.fullmatch(host)):
-        raise OperationalError(f"{shown!r} is not HOST:PORT, as in 127.0.0.1:7443 or [::1]:7443")
+        raise OperationalError(f"{shown!r} is not HOST:PORT, such as 127.0.0.1:7443 or [::1]:7443")
     return Address(host, port)
 
 
@@ -138,7 +161,9 @@ def _is_ip(host: str) -> bool:
 
 
 def _labels(names: Sequence[str]) -> list[str]:
-    """A label for each name: what it has of ASCII letters and digits, and a number where that is nothing, or another's already."""
+    """Return a unique label for each name, made of its ASCII letters and digits. Empty or duplicate
+    labels get a number.
+    """
     made: list[str] = []
     taken = {"server"}
     for name in names:

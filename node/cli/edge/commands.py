@@ -1,4 +1,4 @@
-"""The commands `tallystick network edge haproxy`, `nginx` and `drain`."""
+"""The `tallystick network edge` commands: `haproxy`, `nginx` and `drain`."""
 
 import json
 from pathlib import Path
@@ -13,14 +13,15 @@ from tallystick.node.cli.output import fail, say, show, words_of
 
 edge_app = typer.Typer(
     no_args_is_help=True,
-    help="Write configurations for a balancer and a web server in front of a network.",
+    help="Generate load balancer and reverse proxy configurations for a network.",
 )
 
 Network = Annotated[
-    Path, typer.Option("--network", metavar="DIR", help="network.json, or its folder.")
+    Path, typer.Option("--network", metavar="DIR", help="Path to network.json, or its directory.")
 ]
 Out = Annotated[
-    Path | None, typer.Option("--out", metavar="FILE", help="Write it here; default: print it.")
+    Path | None,
+    typer.Option("--out", metavar="FILE", help="Output file (default: standard output)."),
 ]
 
 
@@ -32,7 +33,8 @@ def haproxy(
         str,
         typer.Option(
             metavar="ADDRESS:PORT",
-            help="Where it takes connections for the nodes; the books have the next port, the web3 server the one after.",
+            help="Listening address for the nodes. The books service uses the next port, and the "
+            "web3 server the one after that.",
         ),
     ] = "127.0.0.1:7443",
     web3: Annotated[
@@ -40,25 +42,30 @@ def haproxy(
         typer.Option(
             "--web3",
             metavar="HOST:PORT",
-            help="A web3 server to balance as well, with the certificate of the books that it runs beside; may be repeated.",
+            help="Also balance this web3 server, which uses the certificate of its books service. "
+            "Can be repeated.",
         ),
     ] = None,
     wallets: Annotated[
         Path | None,
         typer.Option(
-            metavar="FILE", help="Write a network file here by which wallets go through it."
+            metavar="FILE",
+            help="Also write a network file that directs wallets to the load balancer.",
         ),
     ] = None,
     socket: Annotated[
         Path | None,
-        typer.Option(help="A Unix socket for its operator: states, counts, draining."),
+        typer.Option(help="Path of a Unix admin socket for status, statistics and draining."),
     ] = None,
     user: Annotated[
-        str, typer.Option(help="Whom it becomes after a start as root; empty: nobody else.")
+        str,
+        typer.Option(
+            help="User that HAProxy switches to after starting as root. If empty, it does not switch."
+        ),
     ] = "haproxy",
     as_json: Json = False,
 ) -> None:
-    """Write HAProxy's configuration: TLS passed through, only to back ends that are ready."""
+    """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
     from tallystick.node.cli.edge.planning import haproxy_plan
     from tallystick.wallet.errors import BadFile
 
@@ -76,8 +83,8 @@ def haproxy(
     say(
         as_json,
         {"file": str(out), "balancers": plan.balancers},
-        f"Wrote {out}. Try it: haproxy -c -f {out}",
-        "Wallets go through it once this stands in their network.json:",
+        f"Wrote {out}. Check it with: haproxy -c -f {out}",
+        "Add this to the wallets' network.json so that they use the load balancer:",
         shown,
     )
 
@@ -88,28 +95,30 @@ def nginx(
     out: Annotated[
         Path,
         typer.Option(
-            "--out", metavar="FILE", help="Write it here, and the books' certificates beside it."
+            "--out",
+            metavar="FILE",
+            help="Output file. The books service certificates are written next to it.",
         ),
     ],
     certificate: Annotated[
-        Path, typer.Option(help="PEM: the certificate that browsers see, with its issuers.")
+        Path, typer.Option(help="PEM certificate chain to present to browsers.")
     ],
-    key: Annotated[Path, typer.Option(help="PEM: its key.")],
-    name: Annotated[
-        str, typer.Option(help="The host name in people's address line.")
-    ] = "localhost",
+    key: Annotated[Path, typer.Option(help="PEM private key for --certificate.")],
+    name: Annotated[str, typer.Option(help="Public host name of the site.")] = "localhost",
     listen: Annotated[
-        str, typer.Option(metavar="ADDRESS:PORT", help="Where browsers reach it.")
+        str, typer.Option(metavar="ADDRESS:PORT", help="Address to listen on.")
     ] = "127.0.0.1:7450",
     cache: Annotated[
-        Path, typer.Option(metavar="DIR", help="Where nginx keeps files; it makes the folder.")
+        Path, typer.Option(metavar="DIR", help="Cache directory, which nginx creates.")
     ] = Path("/var/cache/tallystick"),
-    log: Annotated[Path, typer.Option(metavar="FILE", help="Its access log.")] = Path(
+    log: Annotated[Path, typer.Option(metavar="FILE", help="Access log file.")] = Path(
         "/var/log/nginx/tallystick.log"
     ),
     as_json: Json = False,
 ) -> None:
-    """Write nginx's configuration for the books' pages: browsers' TLS ends there, static files are kept."""
+    """Generate an nginx configuration for the web pages of the books service, with TLS termination
+    and static file caching.
+    """
     from tallystick.node.cli.edge.back_ends import address_of, host_of
     from tallystick.node.cli.edge.nginx import Site
     from tallystick.node.cli.edge.planning import nginx_plan
@@ -126,22 +135,26 @@ def nginx(
     say(
         as_json,
         {"file": str(out), "address": f"https://{name}:{address_of(listen).port}/"},
-        f"Wrote {out}, which nginx includes inside http {{ … }}, and {trusted}.",
-        f"Then the pages are at https://{name}:{address_of(listen).port}/",
+        f"Wrote {out} and {trusted}. Include the first file in nginx's http {{ … }} block.",
+        f"The pages will be served at https://{name}:{address_of(listen).port}/",
     )
 
 
 @edge_app.command("drain")
 def drain(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The node, or one of the books.")],
-    socket: Annotated[Path, typer.Option(help="HAProxy's Unix socket, as `haproxy` was told.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of a node or a books service.")],
+    socket: Annotated[
+        Path, typer.Option(help="HAProxy's admin socket, as passed to `haproxy --socket`.")
+    ],
     wait: Annotated[
-        float, typer.Option(min=0, max=3_600, help="Seconds that open connections have to end.")
+        float, typer.Option(min=0, max=3_600, help="Seconds to wait for open connections to close.")
     ] = 10.0,
-    back: Annotated[bool, typer.Option("--back", help="Give it connections again.")] = False,
+    back: Annotated[bool, typer.Option("--back", help="Return the server to service.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Take a server out of the balancer before it is stopped; `--back` once it runs again."""
+    """Drain a server from the load balancer before stopping it. Use `--back` after it has
+    restarted.
+    """
     from tallystick.node.cli.edge.control import Control
 
     cut = 0
@@ -152,6 +165,10 @@ def drain(
             cut = Control(socket).drain(name, wait)
     except (OSError, OperationalError) as error:
         fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
-    left = f"{cut} connections were cut" if cut else "no connection was cut"
-    done = f"{name} gets connections once it is ready" if back else f"{name} may stop: {left}"
+    left = f"{cut} connections were terminated" if cut else "no connections were terminated"
+    done = (
+        f"{name} will receive connections once it is ready"
+        if back
+        else f"{name} can be stopped: {left}"
+    )
     say(as_json, {"name": name, "drained": not back, "cut": cut}, done)

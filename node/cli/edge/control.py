@@ -1,4 +1,5 @@
-"""Speaks to a running HAProxy over its Unix socket: which back ends are ready, and how one is drained before it stops.
+"""Client for HAProxy's admin socket, used to list ready backends and to drain a server before it
+stops.
 
 See "Unix Socket commands" in HAProxy's management guide.
 """
@@ -15,17 +16,19 @@ from tallystick.network.wire.faults import OperationalError
 ANSWER_S: Final = 5.0
 POLL_S: Final = 0.1
 READY: Final = "-ready"
-"""The end of the name of those back ends that get connections while they are ready."""
+"""Name suffix of the backends that route only to ready servers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """One HAProxy."""
+    """Client for the admin socket of one HAProxy instance."""
 
     path: Path
 
     def ask(self, command: str) -> str:
-        """Its answer to one command. `OSError` if nobody answers."""
+        """Send one command and return HAProxy's response. Raise `OSError` if the socket does not
+        respond.
+        """
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(ANSWER_S)
             connection.connect(str(self.path))
@@ -34,14 +37,18 @@ class Control:
                 return answer.read().strip()
 
     def servers(self) -> list[Mapping[str, str]]:
-        """What it knows of each server behind it, by the column names of `show stat`."""
+        """Return the statistics of each backend server, keyed by the column names of `show
+        stat`.
+        """
         title, *lines = self.ask("show stat").splitlines()
         names = title.removeprefix("# ").split(",")
         rows = [dict(zip(names, line.split(","), strict=False)) for line in lines]
         return [row for row in rows if row["svname"] not in {"FRONTEND", "BACKEND"}]
 
     def ready(self, service: str) -> list[str]:
-        """The servers of `nodes` or `books` that get connections, as their last health check said."""
+        """Return the servers of `service` (`nodes` or `books`) that passed their last readiness
+        check.
+        """
         return [
             row["svname"]
             for row in self.servers()
@@ -50,7 +57,9 @@ class Control:
         ]
 
     def drain(self, name: str, wait_s: float) -> int:
-        """Give a server no new connections, and wait until it has none; those left after `wait_s` are cut. Returns how many those were."""
+        """Stop sending new connections to a server and wait for the open ones to close. Terminate
+        those that remain after `wait_s`, and return their number.
+        """
         places = self._places_of(name)
         self._tell(places, "set server {} state drain")
         until_s = time.monotonic() + wait_s
@@ -61,11 +70,13 @@ class Control:
         return left
 
     def take_back(self, name: str) -> None:
-        """Give a drained server connections again, once it is ready."""
+        """Return a drained server to service. It receives connections once it is ready."""
         self._tell(self._places_of(name), "set server {} state ready")
 
     def _places_of(self, name: str) -> list[str]:
-        """Where a server stands: `BACKEND/NAME`, with and without readiness. `name` may say which service: `books/NAME`."""
+        """Return the server's `BACKEND/NAME` path in each backend that contains it. `name` may
+        include the service, as in `books/NAME`.
+        """
         servers = [(row["pxname"], row["svname"]) for row in self.servers()]
         service, _, wanted = name.rpartition("/")
         found = [
@@ -76,10 +87,12 @@ class Control:
         services = {_service_of(proxy) for proxy, _ in found}
         if not found:
             known = ", ".join(dict.fromkeys(server for _, server in servers))
-            raise OperationalError(f"there is no {name!r} behind it, but {known}")
+            raise OperationalError(
+                f"the load balancer has no server {name!r}; its servers are {known}"
+            )
         if len(services) > 1:
             several = " or ".join(f"{each}/{wanted}" for each in sorted(services))
-            raise OperationalError(f"{name!r} is the name of two servers: say {several}")
+            raise OperationalError(f"{name!r} is ambiguous: use {several}")
         return [f"{proxy}/{server}" for proxy, server in found]
 
     def _connections(self, places: Sequence[str]) -> int:
@@ -89,9 +102,9 @@ class Control:
     def _tell(self, places: Sequence[str], command: str) -> None:
         for place in places:
             if answer := self.ask(command.format(place)):
-                raise OperationalError(f"HAProxy refuses {command.format(place)!r}: {answer}")
+                raise OperationalError(f"HAProxy rejected {command.format(place)!r}: {answer}")
 
 
 def _service_of(proxy: str) -> str:
-    """`nodes` for `nodes-ready` and `nodes-alive`."""
+    """Return the service of a backend, such as `nodes` for `nodes-ready` and `nodes-alive`."""
     return proxy.partition("-")[0]

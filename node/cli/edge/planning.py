@@ -1,4 +1,6 @@
-"""Reads a network's files, and says what stands in front of it: the configurations, and what wallets have to know of them."""
+"""Builds the HAProxy and nginx configurations, and the matching wallet settings, from a network's
+files.
+"""
 
 import json
 import os
@@ -17,16 +19,18 @@ from tallystick.wallet.network_file import NetworkFile
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A balancer for one network."""
+    """The generated load balancer setup for one network."""
 
     text: str
     """HAProxy's configuration."""
     balancers: dict[str, list[str]]
-    """What `balancers` in network.json says, so that wallets go through it."""
+    """The `balancers` entry for network.json that directs wallets to the load balancer."""
     network: Path
 
     def wallets_file(self, folder: Path) -> str:
-        """A copy of network.json for `folder` that names the balancer."""
+        """Return a copy of network.json that lists the load balancer, with paths relative to
+        `folder`.
+        """
         document: dict[str, Any] = json.loads(self.network.read_text("utf-8-sig"))
         document["genesis"] = _seen_from(folder, self.network, document["genesis"])
         for name in ("endpoints", "observers", "books"):
@@ -39,7 +43,9 @@ class Plan:
 def haproxy_plan(
     network: Path, listen: str, web3: Sequence[str], user: str, socket: Path | None
 ) -> Plan:
-    """What `tallystick network edge haproxy` writes. `OperationalError` or `BadFile` says what cannot be used."""
+    """Build the output of `tallystick network edge haproxy`. Raise `OperationalError` or `BadFile`
+    for unusable input.
+    """
     file = _file(network)
     known, first = NetworkFile.load(file), address_of(listen)
     services = [haproxy.nodes(first, back_ends_of(known.endpoints, file.parent))]
@@ -52,36 +58,39 @@ def haproxy_plan(
             services.append(haproxy.web3(first.after(2), _doors(web3, behind)))
     elif web3:
         raise OperationalError(
-            f"--web3: {file} names no books, whose certificate a web3 server shows"
+            f"--web3 requires a books service in {file}, because a web3 server uses its certificate"
         )
     for path in (socket,) if socket is not None else ():
         if not str(path).isprintable():
             raise OperationalError(
-                f"{str(path)!r}: a path in a configuration has no such characters"
+                f"{str(path)!r}: the path contains characters that are not allowed in a "
+                "configuration file"
             )
     return Plan(haproxy.configuration(services, user, socket), balancers, file)
 
 
 @dataclass(frozen=True, slots=True)
 class SitePlan:
-    """A web server for one network's pages."""
+    """The generated nginx setup for one network's web pages."""
 
     text: str
     """nginx's configuration."""
     trusted: Path
     certificates: bytes
-    """What `trusted` has to hold: the certificates of the books."""
+    """The books service certificates, to be written to `trusted`."""
 
 
 def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
-    """What `tallystick network edge nginx` writes. `trusted`: where the books' certificates will lie."""
+    """Build the output of `tallystick network edge nginx`. `trusted` is the path where the books
+    service certificates will be stored.
+    """
     file = _file(network)
     books = NetworkFile.load(file).books
     if not books:
-        raise OperationalError(f"{file} names no books, and pages are theirs")
+        raise OperationalError(f"{file} lists no books service, so there are no pages to serve")
     for path in (site.certificate, site.key):
         if not path.is_file():
-            raise OperationalError(f"{path}: there is no such file")
+            raise OperationalError(f"{path}: no such file")
     behind = back_ends_of(books, file.parent)
     certificates = [_certificates_in(each.certificate) for each in behind]
     shown = common_name(certificates)
@@ -93,7 +102,7 @@ def _certificates_in(path: Path) -> bytes:
     try:
         return certificates_alone(path.read_bytes())
     except ValueError:
-        raise OperationalError(f"{path} holds no certificate in PEM form") from None
+        raise OperationalError(f"{path} does not contain a PEM certificate") from None
 
 
 def _file(network: Path) -> Path:
@@ -101,7 +110,9 @@ def _file(network: Path) -> Path:
 
 
 def _doors(addresses: Sequence[str], books: Sequence[BackEnd]) -> tuple[BackEnd, ...]:
-    """The web3 servers, each with the certificate of the books that it runs beside: those at the same host, or the ones at the same place."""
+    """Return the web3 backends. Each uses the certificate of the books service on the same host, or
+    else of the one at the same list index.
+    """
     found = []
     for number, text in enumerate(addresses):
         address = address_of(text)

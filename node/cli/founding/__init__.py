@@ -1,1 +1,1 @@
-"""The commands `tallystick network …`, and the making of keys and folders for new nodes."""
+"""The `tallystick network` commands, and key and directory creation for new nodes."""

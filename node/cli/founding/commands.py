@@ -1,4 +1,4 @@
-"""The commands `tallystick network init` and `tallystick network token`."""
+"""The `tallystick network init` and `tallystick network token` commands."""
 
 import shutil
 import time
@@ -25,21 +25,22 @@ from tallystick.node.cli.output import fail, say, words_of
 from tallystick.node.storage.folder_contents import user_entries
 
 network_app = typer.Typer(
-    no_args_is_help=True, help="Make a network to try out, and tokens for its clients."
+    no_args_is_help=True, help="Create a test network and access tokens for its clients."
 )
 
 NAME_LENGTH_MAX = 64
-"""Longest name of a network in a genesis file, in characters."""
+"""Maximum length of a network name, in characters."""
 
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
-Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's folder.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
 
 
 def _sound_name(name: str) -> str:
-    """Return the name. Raises `typer.BadParameter` if a genesis file may not have it."""
+    """Return `name` if it is a valid network name, otherwise raise `typer.BadParameter`."""
     if not (1 <= len(name) <= NAME_LENGTH_MAX and is_name(name)):
         raise typer.BadParameter(
-            f"{name!r} is not 1 to {NAME_LENGTH_MAX} characters that show, without a space at either end"
+            f"{name!r} must be 1 to {NAME_LENGTH_MAX} printable characters, with no leading or "
+            "trailing space"
         )
     return name
 
@@ -48,18 +49,24 @@ def _sound_name(name: str) -> str:
 def init(
     folder: Folder,
     members: Annotated[
-        int, typer.Option(min=1, max=26, help="Nodes that vote; four tolerate one traitor.")
+        int,
+        typer.Option(
+            min=1, max=26, help="Number of validators. Four tolerate one malicious validator."
+        ),
     ] = 4,
     participants: Annotated[
-        int, typer.Option(min=0, max=100, help="Banks beside the central bank (0: one per member).")
+        int,
+        typer.Option(
+            min=0, max=100, help="Number of banks besides the central bank (0: one per validator)."
+        ),
     ] = 0,
     base_port: Annotated[
-        int, typer.Option(min=1, max=65_000, help="First of the ports: two per node.")
+        int, typer.Option(min=1, max=65_000, help="First port to use. Each node needs two.")
     ] = 7600,
     engine: Annotated[
         EngineName,
         typer.Option(
-            help="How blocks are agreed on. raft survives crashes only: no member may lie."
+            help="Consensus protocol. raft tolerates crashes only, not malicious validators."
         ),
     ] = "pbft",
     window: Annotated[
@@ -67,7 +74,8 @@ def init(
         typer.Option(
             min=1,
             max=3_600,
-            help="Seconds of deadlines that close together: a lost payment is provably lost about so long after its own.",
+            help="Length of an expiry window in seconds. A lost payment can be proven expired "
+            "about this long after its deadline.",
         ),
     ] = 60,
     validity: Annotated[
@@ -75,35 +83,40 @@ def init(
         typer.Option(
             min=1,
             max=604_800,
-            help="Seconds that a transaction may be valid for at most. Its id is reserved for a little more than twice as long.",
+            help="Maximum validity of a transaction in seconds. Its idempotency key stays reserved "
+            "for slightly more than twice as long.",
         ),
     ] = 86_400,
     name: Annotated[
-        str, typer.Option(help="The network's name, for people.", callback=_sound_name)
+        str, typer.Option(help="Display name of the network.", callback=_sound_name)
     ] = "tallystick",
     force: Annotated[
         bool,
         typer.Option(
             "--force",
-            help="Delete the network that an earlier init made there, if none of its nodes runs.",
+            help="Delete a network that was previously created in DIR. None of its nodes may be "
+            "running.",
         ),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Make genesis, node identities, wallets and tokens in DIR, ready to run on this machine."""
+    """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
+    wallets and tokens.
+    """
     from tallystick.node.cli.founding.founding import Plan, found
 
     if base_port + 2 * members + 1 > 65_535:
         fail(
             as_json,
-            f"--base-port {base_port} leaves no room for {2 * members + 2} ports below 65536",
+            f"--base-port {base_port} is too high: the network needs {2 * members + 2} ports "
+            "below 65536",
         )
     if window > validity:
-        fail(as_json, f"--window {window} is above --validity {validity}")
+        fail(as_json, f"--window {window} must not exceed --validity {validity}")
     try:
         _prepare_folder(folder, force, as_json)
     except OSError as error:
-        fail(as_json, f"the network cannot be made: {words_of(error)}")
+        fail(as_json, f"cannot create the network: {words_of(error)}")
     plan = Plan(
         folder,
         members,
@@ -116,10 +129,10 @@ def init(
     try:
         founded = found(plan, time.time_ns() // 1_000_000)
     except (OSError, OperationalError, KeyboardInterrupt) as error:
-        _remove_made(folder)  # or the next try would find a folder that is not empty
+        _remove_made(folder)  # so that a retry finds the directory empty
         if isinstance(error, KeyboardInterrupt):
             raise
-        fail(as_json, f"the network could not be made: {words_of(error)}")
+        fail(as_json, f"cannot create the network: {words_of(error)}")
     names = [member.name for member in founded.members]
     failing, lying = _tolerated(founded.genesis)
     document: dict[str, object] = {
@@ -137,14 +150,14 @@ def init(
     say(
         as_json,
         document,
-        f"Made the network {name!r} (chain {founded.chain}) in {folder}:",
-        f"  {members} members      {', '.join(names)}",
-        f"  tolerates      {failing or 'none'} of {members} members failing, {lying or 'none'} of them by lying",
+        f"Created network {name!r} (chain {founded.chain}) in {folder}:",
+        f"  {members} validators   {', '.join(names)}",
+        f"  tolerates      {failing or 'none'} of {members} validators failing, {lying or 'none'} of them malicious",
         "  1 observer     regulator",
         f"  participants   {', '.join(entry.name for entry in founded.genesis.participants)}",
-        f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books",
+        f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books service",
         "",
-        "Next, each in a terminal of its own:",
+        "Next, run each of these in a separate terminal:",
         *(f"  tallystick node run --config {folder}/nodes/{each}/node.toml" for each in names),
         f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
         f"  tallystick books run --config {folder}/books/books.toml",
@@ -152,28 +165,31 @@ def init(
 
 
 def _tolerated(genesis: Genesis) -> tuple[int, int]:
-    """Return how many members may fail while the others go on, and how many of these may even lie."""
+    """Return how many validator failures the network tolerates, and how many of them may be
+    Byzantine.
+    """
     members = MemberSet.from_genesis(genesis)
     return len(members) - members.quorum, members.faults if members.engine == "pbft" else 0
 
 
 def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
-    """Make sure that the folder is empty or absent, or exit with a message. Only files that an earlier `init` made
-    are ever deleted."""
+    """Ensure that the directory is empty or absent, or exit with an error. Only files created by an
+    earlier `init` are ever deleted.
+    """
     from tallystick.node.storage.folder_lock import FolderLock
 
     if not folder.exists():
         return
     if not folder.is_dir():
-        fail(as_json, f"{folder} is a file; name a folder that is empty or does not exist")
+        fail(as_json, f"{folder} is a file; specify an empty or nonexistent directory")
     there = {path.name for path in user_entries(folder)}
     if not there:
         return
     if not force or "genesis.json" not in there:
         hint = (
-            "add --force to delete it with its keys and ledgers"
+            "add --force to delete it, including its keys and ledgers"
             if "genesis.json" in there
-            else "name another folder"
+            else "specify another directory"
         )
         fail(as_json, f"{folder} is not empty: {hint}")
     for data in folder.glob("*/*/data"):
@@ -185,7 +201,7 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
 
 
 def _remove_made(folder: Path) -> None:
-    """Delete the files that `init` has made in the folder, as far as the system allows it."""
+    """Delete the files that `init` created in `folder`, ignoring errors."""
     from tallystick.node.cli.founding.founding import MADE
 
     for each in MADE:
@@ -200,29 +216,34 @@ def _remove_made(folder: Path) -> None:
 @network_app.command("token")
 def token(
     folder: Folder,
-    subject: Annotated[str, typer.Option(help="Whom it speaks for; quotas count by it.")],
+    subject: Annotated[
+        str, typer.Option(help="The token's subject. Rate limits apply per subject.")
+    ],
     scope: Annotated[
         list[str],
         typer.Option(
-            help="submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; may be repeated."
+            help="One of submit, read:own, read:all, read:accounts, read:metrics, operate, "
+            "gateway, compliance. Can be repeated."
         ),
     ],
     participant: Annotated[
         str,
         typer.Option(
-            help="Name or number of the bank it acts for; none: any (with submit), none (read:own)."
+            help="Name or number of the bank that the token acts for. If omitted, submit applies "
+            "to any bank and read:own to none."
         ),
     ] = "",
-    days: Annotated[int, typer.Option(min=1, max=3_650, help="How long it is good for.")] = 30,
+    days: Annotated[int, typer.Option(min=1, max=3_650, help="Validity period in days.")] = 30,
     account: Annotated[
         list[str] | None,
         typer.Option(
-            help="With read:accounts: an account, 40 hex digits, that it may read; may be repeated."
+            help="With read:accounts, an account (40 hex digits) that the token may read. Can be "
+            "repeated."
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Sign a token with the network's own issuer key and print it."""
+    """Issue an access token signed with the test network's issuer key, and print it."""
     from tallystick.node.api.tokens import Scope, known_scopes
     from tallystick.node.cli.founding.tokens import bound_to, issue, load_issuer
 
@@ -230,14 +251,15 @@ def token(
     if len(scopes) != len(set(scope)):
         fail(
             as_json,
-            f"--scope takes {', '.join(each.value for each in Scope)}; got {', '.join(scope)}",
+            f"--scope must be one of {', '.join(each.value for each in Scope)}; got "
+            f"{', '.join(scope)}",
         )
     try:
         accounts = bound_to(account or [], scopes)
     except ValueError as error:
         fail(as_json, str(error))
     if not 1 <= len(subject) <= 128:
-        fail(as_json, "--subject has 1 to 128 characters")
+        fail(as_json, "--subject must be 1 to 128 characters long")
     genesis = _genesis_in(folder, as_json)
     bank = _participant(genesis, participant, as_json) if participant else None
     chain = chain_of(genesis_hash(genesis))
@@ -260,7 +282,7 @@ def _genesis_in(folder: Path, as_json: bool) -> Genesis:
             return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
     except OSError as error:
         made = (
-            ". Is this a folder that `tallystick network init` made?"
+            ". Was this directory created by `tallystick network init`?"
             if isinstance(error, FileNotFoundError)
             else ""
         )

@@ -1,8 +1,9 @@
-"""Makes a whole network in one folder, ready to be tried out: genesis, identities, configurations, wallets and tokens.
+"""Creates a complete test network in one directory: genesis document, node keys, configurations,
+wallets and tokens.
 
-A real network is founded by its members together, each making its own keys; the files are the same. Decided here:
-names, numbers, ports, default limits. Not here: the command line (`commands`), the meaning of the files
-(`node.config`, genesis).
+In a production network each member bank generates its own keys, but the files are the same. This
+module chooses names, ids, ports and default limits. The command line is in
+`node.cli.founding.commands`, and the settings are defined in `node.config`.
 """
 
 import json
@@ -41,7 +42,7 @@ from tallystick.node.cli.founding.tokens import issue, make_issuer, write_privat
 from tallystick.node.storage.key_sources import make_key_file
 
 BANKS_MAX: Final = 26 * 27
-"""As many as there are names: bank-a … bank-z, bank-aa … bank-zz."""
+"""Maximum number of banks, limited by the available names: bank-a … bank-z, bank-aa … bank-zz."""
 
 CENTRAL_BANK: Final = ParticipantId(1)
 REGULATOR: Final = "regulator"
@@ -49,11 +50,13 @@ OPERATOR: Final = "operator"
 PROMETHEUS: Final = "prometheus"
 OBSERVER: Final = NodeId(OBSERVER_ID_MIN)
 SPARE_ID_MIN: Final = 500
-"""The spare id of member n is 500 + n: the member can be replaced by it once, without a vote."""
+"""Validator n gets the spare id 500 + n, with which it can be replaced once without a vote."""
 
 ASSETS: Final = ("USD", "EUR")
 SUPPLY_CAP_MINOR: Final = 10**15
-"""Ten trillion of a currency with two decimals: far above what a try-out moves, far below 2**63."""
+"""Ten trillion units of a currency with two decimals: far more than a test network needs, and far
+below 2**63.
+"""
 
 LIMITS_MINOR: Final = (
     (1_000_00, 5_000_00),
@@ -61,22 +64,26 @@ LIMITS_MINOR: Final = (
     (100_000_00, 500_000_00),
     (1_000_000_00, 5_000_000_00),
 )
-"""For each tier (the cap of one payment: R01, the sum of 24 hours: R04), for every asset; a root account has tier 3."""
+"""Default limits by tier for every asset, as (per-payment limit R01, 24-hour limit R04). Root
+accounts have tier 3.
+"""
 
 USUAL_PARAMETERS: Final = Parameters()
 TOKEN_DAYS: Final = 365
 MADE: Final = ("genesis.json", "network.json", "nodes", "observers", "wallets", "tokens", "books")
-"""All files and folders that founding makes."""
+"""The files and directories that `found` creates."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The network to make."""
+    """The parameters of a network to create."""
 
     folder: Path
     members: int = 4
     banks: int = 4
-    """Participants beside the central bank; member i belongs to bank i, counting around."""
+    """Number of participants besides the central bank. Validators are assigned to banks
+    round-robin.
+    """
     base_port: int = 7600
     name: str = "tallystick"
     host: str = "127.0.0.1"
@@ -89,19 +96,23 @@ class Plan:
         return self.base_port + 2 * index
 
     def api_port(self, index: int) -> int:
-        """Return the API port of a member; the number after the last member's is the observer's."""
+        """Return the API port of the validator at `index`. The index after the last validator is
+        the observer's.
+        """
         return self.base_port + 2 * index + 1
 
     @property
     def books_port(self) -> int:
-        """The port after all others, or the one before them if there is none."""
+        """The books service's port: the one after the nodes' ports, or the one before them if that
+        would exceed 65535.
+        """
         behind = self.base_port + 2 * self.members + 2
         return behind if behind < 2**16 else self.base_port - 1
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member's node and its public keys."""
+    """A validator's identity and public keys."""
 
     id: NodeId
     name: str
@@ -111,7 +122,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Founded:
-    """The network that was made."""
+    """A newly created network."""
 
     genesis: Genesis
     chain: int
@@ -120,15 +131,16 @@ class Founded:
 
 
 def bank_name(index: int) -> str:
-    """Return the bank's name: bank-a, …, bank-z, bank-aa, …"""
+    """Return the name of the bank at `index`: bank-a, …, bank-z, bank-aa, …"""
     high, low = divmod(index, 26)
     return "bank-" + (ascii_lowercase[high - 1] if high else "") + ascii_lowercase[low]
 
 
 def found(plan: Plan, now_ms: int) -> Founded:
-    """Write the network into its folder, which must be empty or absent, and return it. `now_ms` becomes `created_ms`
-    of genesis."""
-    invariant(1 <= plan.banks <= BANKS_MAX, "banks outside their bound", banks=plan.banks)
+    """Create the network in `plan.folder`, which must be empty or absent. `now_ms` becomes
+    `created_ms` in the genesis document.
+    """
+    invariant(1 <= plan.banks <= BANKS_MAX, "number of banks is out of range", banks=plan.banks)
     plan.folder.mkdir(parents=True, exist_ok=True)
     members = tuple(_make_member(plan, index) for index in range(plan.members))
     observer = plan.folder / "observers" / REGULATOR
@@ -140,7 +152,7 @@ def found(plan: Plan, now_ms: int) -> Founded:
     )
     genesis = _genesis(plan, members, tuple(_make_wallets(plan)), now_ms)
     faults = validate_genesis(genesis)
-    invariant(not faults, "the founded genesis is not sound", faults=faults)
+    invariant(not faults, "the generated genesis document is invalid", faults=faults)
     founded = Founded(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
     (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
     books = found_books(
@@ -171,8 +183,9 @@ def _make_member(plan: Plan, index: int) -> Member:
 
 
 def _make_wallets(plan: Plan) -> Iterator[ParticipantEntry]:
-    """Make a root key for each participant, in a keystore with a random password in a file beside it, and yield the
-    participants' entries for genesis."""
+    """Create a root key for each participant and yield its genesis entry. Each keystore's random
+    password is stored in a file next to it.
+    """
     from tallystick.wallet import keystore
 
     folder = plan.folder / "wallets"
@@ -224,8 +237,9 @@ def _genesis(
 
 
 def _network_file(plan: Plan, founded: Founded, books: Mapping[str, object]) -> str:
-    """Return the content of network.json, which wallets read: the nodes' addresses, their keys, and the root
-    accounts of the participants."""
+    """Return the network.json that wallets read, with the nodes' addresses and keys and the
+    participants' root accounts.
+    """
     endpoints = [
         {
             "node": member.id,
@@ -264,7 +278,7 @@ def _network_file(plan: Plan, founded: Founded, books: Mapping[str, object]) -> 
 
 
 _COMMON = """\
-# One node. Paths are relative to this file; docs/operating.md names every setting and its default.
+# Node configuration. Paths are relative to this file. See docs/operating.md for all settings.
 role = "{role}"
 id = {id}
 name = "{name}"
@@ -279,14 +293,14 @@ jwks = "../../tokens/jwks.json"
 _VOTING = """\
 vote_key = "keys/vote.key"
 checkpoint_key = "keys/checkpoint.key"
-guard = "keys/guard"            # never copy it back to an older state, never run two nodes with it
+guard = "keys/guard"            # double-sign guard: never restore an old copy or share it
 peer_host = "{host}"
 peer_port = {peer_port}
 """
 _STORAGE = """
 [storage]
-key = "file:keys/storage.key"   # opens the data folder; keep a copy elsewhere, never beside a copy of the data
-# archive = "archive"           # old blocks leave for this folder while the node runs; without it they stay
+key = "file:keys/storage.key"   # encrypts the data; back it up separately from the data
+# archive = "archive"           # move old blocks here while the node runs (default: keep them)
 """
 _PEER = """
 [[peers]]
@@ -312,7 +326,7 @@ def _member_toml(plan: Plan, founded: Founded, index: int) -> str:
             tls_key_hash=founded.observer_key_hash.hex(),
             certificate=f"../../observers/{REGULATOR}/keys/tls.crt",
         )
-        + 'role = "observer"           # it dials us\n'
+        + 'role = "observer"           # connects to this node\n'
     )
 
 

@@ -1,7 +1,7 @@
-"""Makes all keys of a new member's node, with a guard that has signed nothing.
+"""Generates the keys and an empty double-sign guard for a new validator.
 
-Decided here: the first content of such a node's folder, and the public halves that others must learn. Not here: its
-configuration (`founding`, `spare`), the key that opens its data folder.
+The node's configuration and storage key are created by the callers, such as
+`node.cli.founding.founding` and `node.cli.founding.spare`.
 """
 
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ from tallystick.node.storage.guard_file import GuardFile
 
 @dataclass(frozen=True, slots=True)
 class MemberKeys:
-    """The public halves of a member's keys."""
+    """A validator's public keys."""
 
     vote_key: bytes
     tls_key_hash: bytes
@@ -25,18 +25,21 @@ class MemberKeys:
 
     @property
     def checkpoint_text(self) -> str:
-        """Checkpoint key and proof in the form that `members activate-spare` takes."""
+        """The checkpoint key and its proof, formatted for `members activate-spare`."""
         return f"{self.checkpoint_key.hex()}:{self.possession.hex()}"
 
     @property
     def text(self) -> str:
-        """All keys in the form that `members change --joining` takes after the member's id, name and participant."""
+        """All public keys, formatted for `members change --joining`, where they follow the
+        validator's id, name and participant.
+        """
         return f"{self.vote_key.hex()}:{self.tls_key_hash.hex()}:{self.checkpoint_text}"
 
 
 def make_member_keys(folder: Path, name: str) -> MemberKeys:
-    """Make `folder` with new keys in `keys/` and an empty `data/`, neither of which may exist, and return the public
-    halves."""
+    """Create `keys/` with new keys and an empty `data/` in `folder`, and return the public keys.
+    Neither directory may already exist.
+    """
     keys = folder / "keys"
     keys.mkdir(parents=True, mode=0o700)
     (folder / "data").mkdir(mode=0o700)

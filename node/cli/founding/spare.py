@@ -1,8 +1,8 @@
-"""Prepares a node that replaces a member's node under a spare id: new keys, a new guard, its own folder.
+"""Prepares a replacement for a validator under a spare id, with new keys, a new double-sign guard
+and its own directory.
 
-Of the old node only its configuration is needed: its disk may be lost, rolled back, or in a stranger's hands.
-Decided here: what is written, and what the other banks must be told. Not here: the activation, which the bank's root
-account signs (`wallet`).
+Only the old node's configuration is needed, because its disk may be lost, rolled back or
+compromised. The bank's root account signs the activation separately (`wallet`).
 """
 
 import json
@@ -32,47 +32,58 @@ _OWN_PLACES: Final[Mapping[str, int | str]] = {
     "guard": "keys/guard",
     "data": "data",
 }
-"""Settings for which the new node has files of its own, wherever the old one kept them: if it used the old keys or
-data, it would not be another node."""
+"""Settings that always point to the new node's own files. It must not reuse the old node's keys or
+data.
+"""
 
 _VALUE: Final = r"""("[^"\n]*"|'[^'\n]*'|\w+)"""
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """The new node's folder, and what the activation and the other banks need."""
+    """A prepared replacement node, with the details needed to activate it and to configure its
+    peers.
+    """
 
     folder: Path
     keys: MemberKeys
     peer: str
-    """The `[[peers]]` table that every other node adds; each sets its own path to the certificate."""
+    """The `[[peers]]` table that every other node must add, adjusting the certificate path."""
     missing: tuple[str, ...] = ()
-    """One sentence for each file that the new node's configuration names and that is not there yet, for instance
-    because it was lost with the old disk."""
+    """One message for each file that the new configuration refers to but that is missing, for
+    example because it was lost with the old disk.
+    """
 
 
 def _approved(old: NodeConfig, spare: int) -> None:
-    """Raise `OperationalError` if genesis approves this spare id for another bank: nobody would ever accept it.
-    Later approvals are not known here."""
+    """Raise `OperationalError` if the genesis document assigns this spare id to another bank, so
+    that it could never be activated. Approvals made after genesis are not checked.
+    """
     if not old.genesis.is_file():
-        return  # lost, too; it is reported as missing
+        return  # also lost; reported later as missing
     genesis = genesis_from_json(old.genesis.read_bytes())
     bank = next((each.participant for each in genesis.members if each.id == old.id), None)
     for each in genesis.spares:
         if each.id == spare and bank is not None and each.participant != bank:
             ours = [entry.id for entry in genesis.spares if entry.participant == bank]
-            raise OperationalError(f"{spare} is approved for another bank; for this one: {ours}")
+            raise OperationalError(
+                f"spare id {spare} is approved for another bank; this bank's spare ids are {ours}"
+            )
 
 
 def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api_port: int) -> Prepared:  # fmt: skip
-    """Make `folder`, which must be empty or absent, beside the old node's, and return what to do next. Port 0 means the
-    old node's."""
+    """Create the replacement node in `folder`, an empty or absent sibling of the old node's
+    directory. A port of 0 reuses the old node's port.
+    """
     if not is_unused(folder):
-        raise OperationalError(f"{folder} is there already; name a new or empty folder")
+        raise OperationalError(f"{folder} already exists; specify a new or empty directory")
     if old.role != "member" or not 0 <= spare <= bounds.MEMBER_ID_MAX or spare == old.id:
-        raise OperationalError(f"{spare} cannot take the place of {old.role} {old.id}")
+        raise OperationalError(f"spare id {spare} cannot replace {old.role} {old.id}")
     if folder.resolve().parent != old.source.resolve().parent.parent:
-        raise OperationalError(f"{folder} must lie beside {old.source.parent}: paths are relative")
+        raise OperationalError(
+            f"{folder} must be in the same parent directory as {old.source.parent}, because the "
+            "configuration uses relative paths"
+        )
     _approved(old, spare)
     peer_port, api_port = peer_port or old.peer_port, api_port or old.api_port
     numbers = {"id": spare, "peer_port": peer_port, "api_port": api_port}
@@ -81,7 +92,7 @@ def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api
     for source in old.storage.sources:
         kind, _, path = source.partition(":")
         if kind == "file":
-            # A new key: a stranger may have the old one, too.
+            # Generate a new storage key: the old one may be compromised too.
             place = Path("keys", Path(path).name) if Path(path).is_absolute() else Path(path)
             text = text.replace(source, f"file:{place}")
             if not (folder / place).exists():
@@ -97,8 +108,9 @@ def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api
 
 
 def _changed(text: str, settings: Mapping[str, int | str]) -> str:
-    """Return the old node's configuration with new values for these settings, where it has them, and everything else
-    unchanged."""
+    """Return the old configuration with these settings replaced where they are present, and
+    everything else unchanged.
+    """
     top, table, rest = text.partition("\n[")
     before = tomllib.loads(text)
     wanted = {name: value for name, value in settings.items() if name in before or name == "id"}
@@ -108,17 +120,20 @@ def _changed(text: str, settings: Mapping[str, int | str]) -> str:
     changed = top + table + rest
     if tomllib.loads(changed) != before | wanted:
         raise OperationalError(
-            f"the old configuration cannot be changed: write {', '.join(wanted)} above its first table, a line each"
+            f"cannot update the old configuration: put each of {', '.join(wanted)} on its own "
+            "line above the first table"
         )
     return changed
 
 
 def _take_along(old: NodeConfig, folder: Path) -> None:
-    """Copy what the configuration names within the old node's folder and others may read, such as certificates from `node add-peer`."""
+    """Copy the public files that the configuration refers to inside the old node's directory, such
+    as certificates from `node add-peer`.
+    """
     home = old.source.parent
     for source in _public_files(old):
         if not source.is_relative_to(home) or ".." in source.relative_to(home).parts:
-            continue  # the new node finds it where it is
+            continue  # the same path works for the new node
         target = folder / source.relative_to(home)
         if source.is_file() and not target.exists():
             target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -126,14 +141,17 @@ def _take_along(old: NodeConfig, folder: Path) -> None:
 
 
 def _public_files(settings: NodeConfig) -> Iterator[Path]:
-    """Yield every file that the node reads and that is no secret of its own."""
+    """Yield every non-secret file that the node reads."""
     yield from (peer.certificate for peer in settings.peers)
     named = settings.genesis, settings.jwks, settings.issuers, settings.principals
     yield from (path for path in named if path is not None)
 
 
 def _missing(path: Path) -> tuple[str, ...]:
-    """Return a sentence for each file that the node at `path` lacks. It would start without a peer's certificate, and never reach that peer."""
+    """Return a message for each file that the configuration at `path` refers to but that is
+    missing. This includes peer certificates, without which the node starts but never reaches that
+    peer.
+    """
     try:
         settings = load_config(path, files=False)
     except ConfigError as error:

@@ -1,6 +1,7 @@
-"""Makes tokens for a trial network: an ES256 issuer key, and tokens signed with it.
+"""Creates an ES256 issuer key and signs access tokens for a test network.
 
-In production a bank has an issuer (OAuth2) and gives the node its JWKS file; nothing here is needed then.
+This module is not needed in production, where a bank runs an OAuth2 identity provider and gives the
+node its JWKS file.
 """
 
 import json
@@ -17,11 +18,13 @@ from tallystick.node.api import bounds
 from tallystick.node.api.tokens import Scope, accounts_of
 
 DAYS_MAX = 3_650
-"""A token of a trial network is valid for ten years at most."""
+"""Maximum validity of a test network token: ten years."""
 
 
 def make_issuer(folder: Path) -> ECKey:
-    """Make an issuer key, write it to `issuer.key` (0600) and its public half to `jwks.json`, and return it."""
+    """Generate and return an issuer key. Write it to `issuer.key` (mode 0600) and its public key to
+    `jwks.json`.
+    """
     key = ECKey.generate_key("P-256", auto_kid=True)
     write_private(folder / "issuer.key", key.as_pem(private=True))
     public = {**key.as_dict(private=False), "alg": "ES256", "use": "sig"}
@@ -30,32 +33,34 @@ def make_issuer(folder: Path) -> ECKey:
 
 
 def load_issuer(folder: Path) -> ECKey:
-    """Return the issuer's key. Raises `OperationalError` if the file is missing or is not a key."""
+    """Load the issuer key. Raise `OperationalError` if the file is missing or invalid."""
     path = folder / "issuer.key"
     try:
         key = ECKey.import_key(path.read_bytes())
     except FileNotFoundError:
         raise OperationalError(
-            f"{path}: there is no such file. Is this a folder that `tallystick network init` made?"
+            f"{path}: no such file. Was this directory created by `tallystick network init`?"
         ) from None
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except ValueError as error:
-        raise OperationalError(f"{path} is not an EC key in PEM form: {error}") from None
+        raise OperationalError(f"{path} is not a PEM-encoded EC key: {error}") from None
     key.ensure_kid()
     return key
 
 
 def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
-    """Return the accounts, in hex, to which a token with these scopes is bound. Raises `ValueError`, which says what
-    does not go together."""
+    """Validate and return the accounts, in hex, to which a token is restricted. Raise `ValueError`
+    if the accounts and scopes conflict.
+    """
     if Scope.READ_ACCOUNTS not in scopes:
         if named:
-            raise ValueError("--account is for --scope read:accounts")
+            raise ValueError("--account requires --scope read:accounts")
         return []
     if scopes & {Scope.READ_OWN, Scope.READ_ALL}:
         raise ValueError(
-            "nodes would show more than these accounts to such a token: leave out read:own and read:all"
+            "read:own and read:all cannot be combined with read:accounts, because they grant "
+            "access to other accounts"
         )
     if scopes & {Scope.GATEWAY, Scope.COMPLIANCE}:
         raise ValueError(
@@ -67,7 +72,7 @@ def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
     except ValueError:
         most = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
         raise ValueError(
-            f"--scope read:accounts takes --account with 40 hex digits, 1 to {most} times"
+            f"--scope read:accounts requires 1 to {most} --account options of 40 hex digits each"
         ) from None
 
 
@@ -80,8 +85,9 @@ def issue(
     expires_s: int,
     accounts: Sequence[str] = (),
 ) -> str:
-    """Return a signed token. `expires_s` is in seconds since 1970; `accounts` are those to which it is bound, in
-    hex."""
+    """Return a signed access token. `expires_s` is a Unix timestamp, and `accounts` are the hex ids
+    to which the token is restricted.
+    """
     claims: dict[str, object] = {
         "sub": subject,
         "aud": str(chain),
@@ -96,7 +102,7 @@ def issue(
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Write a new file that only its owner may read (0600), never over an existing one."""
+    """Create a file with mode 0600, failing if it already exists."""
     handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(handle, "wb") as file:
         file.write(content)

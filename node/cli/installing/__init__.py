@@ -1,1 +1,3 @@
-"""`tallystick node install` and its likes for observers, books, the web3 server, the relay, the hub and the fraud service: a process becomes a service of systemd."""
+"""The `install` commands, which set up a node, observer, books service, web3 server, relay, gateway
+or fraud service under systemd.
+"""

@@ -1,4 +1,6 @@
-"""The commands `tallystick node install`, and the same for `observer`, `books`, `web3`, `relay`, `iso` and `fraud`."""
+"""The `install` subcommands of `tallystick node`, `observer`, `books`, `web3`, `relay`, `iso` and
+`fraud`.
+"""
 
 import os
 from collections.abc import Callable, Sequence
@@ -14,22 +16,25 @@ from tallystick.node.cli.installing.units import Service
 from tallystick.node.cli.options import Config, Json, settings_of
 from tallystick.node.cli.output import fail, say, show, words_of
 
-BooksConfigFile = Annotated[Path, typer.Option("--config", help="The books' books.toml.")]
+BooksConfigFile = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
 Name = Annotated[
     str,
     typer.Option(
         "--name",
-        help="The service is tallystick-NAME; without it, NAME is the configuration's folder.",
+        help="Name the service tallystick-NAME (default: the name of the configuration's "
+        "directory).",
     ),
 ]
 Print = Annotated[
-    bool, typer.Option("--print", help="Only show the unit. Changes nothing and needs no root.")
+    bool,
+    typer.Option("--print", help="Print the unit without installing it. Does not require root."),
 ]
 Join = Annotated[
     bool | None,
     typer.Option(
         "--join/--no-join",
-        help="Whether it takes the members' snapshot when it has no ledger. Without either: a member does that genesis does not list.",
+        help="Whether to start from the validators' snapshot if there is no ledger. Default: only "
+        "for a validator that is not in the genesis document.",
     ),
 ]
 
@@ -41,25 +46,32 @@ def install_node(
     backups: Annotated[
         Path | None,
         typer.Option(
-            metavar="DIR", help="Also a backup each night into this folder; the newest seven stay."
+            metavar="DIR",
+            help="Also schedule a nightly backup to this directory, keeping the latest seven.",
         ),
     ] = None,
     tiles: Annotated[
         Path | None,
         typer.Option(
-            metavar="DIR", help="Also the history as files for a web server, every ten minutes."
+            metavar="DIR",
+            help="Also export the history tiles to this directory every ten minutes, for a web "
+            "server.",
         ),
     ] = None,
     token: Annotated[
         Path | None,
-        typer.Option(help="For --backups and --tiles: a token file with the scope operate."),
+        typer.Option(
+            help="File with a token that has the operate scope. Required by --backups and --tiles."
+        ),
     ] = None,
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Make the node a service of systemd, under a user of its own that may do nothing else. As root.
+    """Install the node as a systemd service that runs as a dedicated, unprivileged user. Requires
+    root.
 
-    Gives that user the node's keys and data, and writes the unit. Run it again after a change of paths or ports, or after an upgrade.
+    Makes that user the owner of the node's keys and data, and writes the unit. Run it again after
+    changing paths or ports, and after an upgrade.
     """
     from tallystick.node.cli.installing.services import backup_task, node_service, tiles_task
 
@@ -67,7 +79,7 @@ def install_node(
     settings = settings_of(config, as_json, files=not only_print)
     wanted = [(backup_task, backups), (tiles_task, tiles)]
     if (backups or tiles) and (token is None or not token.is_file()):
-        fail(as_json, "--backups and --tiles ask the running node, and need --token FILE for it")
+        fail(as_json, "--backups and --tiles require --token FILE to query the running node")
     try:
         service = node_service(settings, name, join)
         tasks = [make(settings, service, token, each) for make, each in wanted if each and token]
@@ -79,7 +91,9 @@ def install_node(
 def install_books(
     config: BooksConfigFile, name: Name = "", only_print: Print = False, as_json: Json = False
 ) -> None:
-    """Make the books a service of systemd, under a user that may not read a node's keys. As root."""
+    """Install the books service under systemd, as a user that cannot read a node's keys. Requires
+    root.
+    """
     from tallystick.node.books.config import load_config
     from tallystick.node.cli.installing.services import books_service
 
@@ -88,13 +102,13 @@ def install_books(
 
 def install_web3(
     config: BooksConfigFile,
-    port: Annotated[int, typer.Option(min=1, max=65_535, help="Where to listen.")] = 7695,
-    host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Make the web3 server a service of systemd, under the books' user. As root."""
+    """Install the web3 server as a systemd service that runs as the books user. Requires root."""
     from tallystick.node.books.config import load_config
     from tallystick.node.cli.installing.services import web3_service
 
@@ -104,12 +118,12 @@ def install_web3(
 
 
 def install_relay(
-    config: Annotated[Path, typer.Option("--config", help="The relay's relay.toml.")],
+    config: Annotated[Path, typer.Option("--config", help="Path to relay.toml.")],
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Make the relay a service of systemd, under the books' user. As root."""
+    """Install the relay as a systemd service that runs as the books user. Requires root."""
     from tallystick.node.cli.installing.services import relay_service
     from tallystick.node.relay.config import load_config
 
@@ -117,12 +131,14 @@ def install_relay(
 
 
 def install_hub(
-    config: Annotated[Path, typer.Option("--config", help="The hub's iso.toml.")],
+    config: Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")],
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Make the hub a service of systemd, under the books' user. As root."""
+    """Install the ISO 20022 gateway as a systemd service that runs as the books user. Requires
+    root.
+    """
     from tallystick.node.cli.installing.services import hub_service
     from tallystick.node.iso.config import load_config
 
@@ -130,12 +146,14 @@ def install_hub(
 
 
 def install_fraud(
-    config: Annotated[Path, typer.Option("--config", help="The file fraud.toml.")],
+    config: Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")],
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Make `fraud run` a service of systemd, under the books' user. It may read its models, and change none. As root."""
+    """Install the fraud service under systemd, as the books user with read-only access to the
+    models. Requires root.
+    """
     from tallystick.node.cli.installing.services import fraud_service
     from tallystick.node.fraud.config import load_config
 
@@ -143,7 +161,9 @@ def install_fraud(
 
 
 def _install_one(make: Callable[[], Service], only_print: bool, as_json: bool) -> None:
-    """Install the service that `make` returns, or leave with the sentence of its `OperationalError`."""
+    """Install the service that `make` returns, or exit with the message of its
+    `OperationalError`.
+    """
     _need_root(only_print, as_json)
     try:
         service = make()
@@ -153,15 +173,18 @@ def _install_one(make: Callable[[], Service], only_print: bool, as_json: bool) -
 
 
 def _need_root(only_print: bool, as_json: bool) -> None:
-    """Leave with a sentence if this user cannot install anything."""
+    """Exit with an error unless the user is root or only wants to print the unit."""
     if not only_print and os.geteuid() != 0:
-        fail(as_json, "only root can install a service; --print shows the unit to anybody")
+        fail(
+            as_json,
+            "installing a service requires root; use --print to see the unit without installing it",
+        )
 
 
 def _install(
     service: Service, only_print: bool, as_json: bool, tasks: Sequence[Service] = ()
 ) -> None:
-    """Show the units, or put them in place and say how they are started."""
+    """Print the units, or install them and print the command that starts them."""
     try:
         if only_print:
             texts = [service.text, *(part for task in tasks for part in (task.text, task.timer))]
@@ -178,7 +201,7 @@ def _install(
         fail(as_json, words_of(error))
     units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
     document = {"units": units, "done": list(done), "faults": list(faults)}
-    lines = [*done, *(f"before it can start: {each}" for each in faults)]
+    lines = [*done, *(f"fix before starting: {each}" for each in faults)]
     start = f"systemctl enable --now {' '.join(units)}"
-    say(as_json, document, *lines, f"Start it, now and with the machine: {start}")
+    say(as_json, document, *lines, f"To start it now and at every boot: {start}")
     raise typer.Exit(1 if faults else 0)

@@ -1,4 +1,4 @@
-"""Finds the file behind a path for somebody who gives files away as root, and so must not be led astray."""
+"""Resolves symlinks safely for commands that change file ownership as root."""
 
 import os
 from pathlib import Path
@@ -8,8 +8,11 @@ from tallystick.network.wire.faults import OperationalError
 
 
 def followed(path: Path) -> Path:
-    """Return the path without links. For root, raises `OperationalError` at a link that is not root's: its owner could have pointed it at any
-    file of the machine, to be given that one."""
+    """Return `path` with all symlinks resolved.
+
+    When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could
+    point it at any file in order to be given ownership of that file.
+    """
     left, found, links = [*reversed(path.absolute().parts)], Path("/"), 0
     while left:
         step = found / left.pop()
@@ -18,11 +21,11 @@ def followed(path: Path) -> Path:
         elif not step.is_symlink():
             found = step
         elif (links := links + 1) > LINKS_MAX:
-            raise OperationalError(f"{path} leads through more than {LINKS_MAX} links")
+            raise OperationalError(f"{path}: too many levels of symlinks (more than {LINKS_MAX})")
         elif os.geteuid() == 0 and step.lstat().st_uid != 0:
             raise OperationalError(
-                f"{step} is a link that is not root's, so it may lead to any file of this machine. If it leads where it should:"
-                f" chown -h root {step}"
+                f"{step} is a symlink that is not owned by root, so it could point to any file "
+                f"on this machine. If its target is correct, run: chown -h root {step}"
             )
         else:
             left += reversed(step.readlink().parts)

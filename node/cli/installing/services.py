@@ -1,6 +1,6 @@
-"""What the processes of a configuration need of the machine: files, ports, memory, a user.
+"""Derives what each service needs from its configuration: files, ports, memory and a user.
 
-Not here: how that is written for systemd (`units`).
+`node.cli.installing.units` turns these requirements into systemd units.
 """
 
 import re
@@ -23,22 +23,24 @@ from tallystick.node.people.keys_place import keys_url
 from tallystick.node.preflight import genesis_of
 from tallystick.node.relay.config import RelayConfig
 
-if TYPE_CHECKING:  # it needs the books' libraries, which a node may lack
+if TYPE_CHECKING:  # imports the books dependencies, which a node may not have
     from tallystick.node.fraud.config import FraudConfig
 
 USER: Final = "tallystick"
-"""Of nodes and observers."""
+"""The user that runs validators and observers."""
 BOOKS_USER: Final = "tallystick-books"
-"""Of the processes that people's browsers talk to: it may not read a node's keys."""
+"""The user that runs the services exposed to browsers. It cannot read a node's keys."""
 
 NODE_MEMORY_MB: Final = 2_048
-"""Four times what a node with a million accounts was measured to use."""
+"""A node's memory limit: four times the measured usage with a million accounts."""
 VERIFIER_MEMORY_MB: Final = 128
-"""For each process that checks signatures."""
+"""Additional memory for each signature verification process."""
 BOOKS_MEMORY_MB: Final = 1_024
-"""For the answering and the following process together."""
+"""Combined memory limit of the books service's API and indexing processes."""
 FRAUD_MEMORY_MB: Final = 4_096
-"""It keeps the past of every account in memory, and a second copy while it saves it."""
+"""Memory limit of the fraud service, which holds every account's history in memory, and a second
+copy while saving it.
+"""
 
 BACKUPS_KEPT: Final = 7
 
@@ -46,7 +48,9 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 
 
 def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
-    """The service of a member or an observer. `join` None: it takes a snapshot first if genesis does not list it among the members."""
+    """Return the service definition of a validator or observer. If `join` is None, a validator
+    joins from a snapshot unless it is in the genesis document.
+    """
     kind = "observer" if settings.role == "observer" else "node"
     if join is None:
         founders = {int(member.id) for member in genesis_of(settings).members}
@@ -72,13 +76,13 @@ def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
 
 
 def backup_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
-    """A backup of the running node each night, of which the newest stay."""
+    """Return a nightly task that backs up the running node and keeps the latest backups."""
     command = ("ledger", "backup", "--keep", str(BACKUPS_KEPT), "--to", str(followed(folder)))
     return _task(settings, node, token, folder, "backup", command, "daily")
 
 
 def tiles_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
-    """The history as files for a web server, brought up to date again and again."""
+    """Return a task that exports the history tiles for a web server every ten minutes."""
     command = ("ledger", "export", "--tiles", str(followed(folder)))
     return _task(settings, node, token, folder, "tiles", command, "*:0/10")
 
@@ -92,7 +96,7 @@ def _task(
     command: tuple[str, ...],
     schedule: str,
 ) -> Service:
-    """Something that a running node is asked for by the clock, with a token."""
+    """Return a scheduled task that queries the running node with a token."""
     token = followed(token)
     return replace(
         node,
@@ -107,7 +111,7 @@ def _task(
 
 
 def books_service(settings: BooksConfig, config: Path, name: str) -> Service:
-    """The service of the books."""
+    """Return the service definition of the books service."""
     config = config.resolve()
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -126,7 +130,9 @@ def books_service(settings: BooksConfig, config: Path, name: str) -> Service:
 
 
 def web3_service(settings: BooksConfig, config: Path, name: str, host: str, port: int) -> Service:
-    """The service of the web3 server, beside the books of the same configuration."""
+    """Return the service definition of the web3 server, which shares the books service's
+    configuration.
+    """
     config = config.resolve()
     return Service(
         unit=unit_name(name or f"{config.parent.name}-web3"),
@@ -144,7 +150,7 @@ def web3_service(settings: BooksConfig, config: Path, name: str, host: str, port
 
 
 def relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
-    """The service of the relay, which reads the books' database."""
+    """Return the service definition of the relay, which reads the books database."""
     config, books = config.resolve(), settings.books.resolve()
     _, _, port = settings.listen.rpartition(":")
     secrets = (settings.password, settings.tls_key)
@@ -165,7 +171,7 @@ def relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
 
 
 def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
-    """The service of a bank's ISO 20022 hub, which works in the books' database."""
+    """Return the service definition of the ISO 20022 gateway, which uses the books database."""
     config, books = config.resolve(), settings.books.resolve()
     known = load_books(books)
     _, _, port = settings.listen.rpartition(":")
@@ -175,7 +181,7 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="iso",
-        description="Tallystick hub for ISO 20022 messages",
+        description="Tallystick ISO 20022 gateway",
         user=BOOKS_USER,
         command=_runs("iso", config),
         config=config,
@@ -189,24 +195,27 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
 
 
 def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
-    """The service that scores payments. `OperationalError` if it could write its models, or the file that says who may approve them."""
+    """Return the service definition of the fraud service. Raise `OperationalError` if it could
+    write to its models or to the configuration that lists the approvers.
+    """
     config = config.resolve()
     if settings.books is None:
-        raise OperationalError(f"{config} names no books, so there is no ledger to read")
+        raise OperationalError(f"`books` is not set in {config}, so there is no ledger to read")
     books = settings.books.resolve()
     folders = followed(settings.state).parent, *_folder_of(load_books(books).database, books)
     for kept in (config, followed(settings.models)):
         for folder in folders:
             if kept.is_relative_to(folder) or folder.is_relative_to(kept):
                 raise OperationalError(
-                    f"the service writes in {folder}, and so could change {kept}: give `state` and the books' database folders of their own"
+                    f"the service can write to {folder} and could therefore modify {kept}; put "
+                    "`state` and the books database in separate directories"
                 )
     _, _, port = settings.listen.rpartition(":")
     secrets = (settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="fraud",
-        description="Tallystick fraud scores",
+        description="Tallystick fraud scoring",
         user=BOOKS_USER,
         command=_runs("fraud", config),
         config=config,
@@ -221,40 +230,45 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
 
 
 def unit_name(name: str) -> str:
-    """The name of a unit for the service `name`."""
+    """Return the systemd unit name for the service `name`."""
     if not _NAME.fullmatch(name):
         raise OperationalError(
-            f"{name!r} cannot be a service's name: give one of letters, digits, '-', '_' and '.' by --name"
+            f"{name!r} is not a valid service name; pass a --name made of letters, digits, "
+            "'-', '_' and '.'"
         )
     return name if name.startswith("tallystick") else f"tallystick-{name}"
 
 
 def program() -> str:
-    """The `tallystick` of this installation."""
+    """Return the path of this installation's `tallystick` executable."""
     beside = Path(sys.executable).parent / "tallystick"
     if not beside.is_file():
-        raise OperationalError(f"there is no {beside}: install the package with pip, in a venv")
+        raise OperationalError(
+            f"{beside} not found; install the package with pip in a virtual environment"
+        )
     return str(beside)
 
 
 def code() -> tuple[Path, ...]:
-    """The interpreter and the package of this installation, wherever links to them stand."""
+    """Return the resolved paths of this installation's Python interpreter and package."""
     return Path(sys.executable).resolve(), Path(tallystick.__file__).resolve()
 
 
 def _key_files(settings: NodeConfig) -> list[Path]:
-    """The files among the keys of the data."""
+    """Return the paths of the storage keys that are kept in files."""
     sources = [source.removeprefix("file:") for source in settings.storage.sources if source.startswith("file:")]  # fmt: skip
     return [settings.source.parent / source for source in sources]
 
 
 def _runs(kind: str, config: Path) -> tuple[str, ...]:
-    """The command of a service. Its log is JSON lines, and with `--json` so is what it says of a start that fails."""
+    """Return a service's command line. `--json` makes startup errors JSON, like the log."""
     return program(), kind, "run", "--json", "--config", str(config)
 
 
 def _written_by_books(settings: BooksConfig, config: Path) -> tuple[Path, ...]:
-    """The folder of SQLite's files, and that of token issuers' keys, which are kept for when an issuer is down."""
+    """Return the directories that the books service writes: its SQLite directories and its cache of
+    identity provider keys, which is used during provider outages.
+    """
     keys = () if settings.issuers is None else (config.parent / KEPT,)
     own = _folder_of(settings.database, config), _folder_of(keys_url(settings), config)
     folders = tuple(dict.fromkeys(folder for some in own for folder in some))
@@ -262,7 +276,7 @@ def _written_by_books(settings: BooksConfig, config: Path) -> tuple[Path, ...]:
 
 
 def _secrets(settings: BooksConfig) -> tuple[Path, ...]:
-    """The files by which the books sign people in at their issuers."""
+    """Return the client secret files that the books service uses for single sign-on."""
     if settings.issuers is None:
         return ()
     try:
@@ -273,6 +287,6 @@ def _secrets(settings: BooksConfig) -> tuple[Path, ...]:
 
 
 def _folder_of(url: str, config: Path) -> tuple[Path, ...]:
-    """The folder of SQLite's files; nothing for a server's database."""
+    """Return the directory of a SQLite database, or an empty tuple for a database server."""
     file = url.removeprefix("sqlite:///")
     return () if file == url else (followed(config.parent / file).parent,)

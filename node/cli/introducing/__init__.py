@@ -1,1 +1,3 @@
-"""`tallystick node invite`, `prepare` and `add-peer`: how a new node and those of other banks get to know each other."""
+"""The `tallystick node invite`, `prepare` and `add-peer` commands, which connect a new node to the
+other banks' nodes.
+"""

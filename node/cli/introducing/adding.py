@@ -1,4 +1,4 @@
-"""Adds a peer to a node's configuration, and leaves everything else in it as its operator wrote it."""
+"""Adds a peer to a node's configuration without changing the rest of the file."""
 
 import tomllib
 from pathlib import Path
@@ -11,10 +11,14 @@ from tallystick.node.config import NodeConfig, text_of
 
 
 def add_peer(settings: NodeConfig, card: Card) -> bool:
-    """Write the card's certificate beside node.toml and its table at the end of it. Returns False if the node is a peer already, with the same key
-    and place. Raises `OperationalError` and `OSError`; then node.toml is as it was."""
+    """Save the peer's certificate and append its `[[peers]]` table to node.toml. Return False if
+    the peer is already listed with the same key and address. On `OperationalError` or `OSError`,
+    node.toml is unchanged.
+    """
     if card.id == settings.id:
-        raise OperationalError(f"{settings.name} has the id {card.id} itself")
+        raise OperationalError(
+            f"id {card.id} belongs to {settings.name} itself and cannot be added as a peer"
+        )
     for peer in settings.peers:
         if peer.id != card.id:
             continue
@@ -22,8 +26,9 @@ def add_peer(settings: NodeConfig, card: Card) -> bool:
         if same and (peer.host, peer.port) == (card.host, card.port):
             return False
         raise OperationalError(
-            f"{settings.source} has a peer {card.id} ({peer.name}) already, with another {'address' if same else 'key'}:"
-            " change that table by hand if this is right"
+            f"{settings.source} already has peer {card.id} ({peer.name}) with a different "
+            f"{'address' if same else 'key'}; if the new one is correct, edit that table "
+            "manually"
         )
     path = Path(settings.source)
     before = text_of(path.read_bytes())
@@ -35,7 +40,7 @@ def add_peer(settings: NodeConfig, card: Card) -> bool:
 
 
 def _check_added(before: str, after: str, path: Path) -> None:
-    """Raise `OperationalError` unless the new text says the same as the old one and one peer more."""
+    """Raise `OperationalError` unless the new TOML equals the old one plus one peer."""
     try:
         old, new = tomllib.loads(before), tomllib.loads(after)
     except tomllib.TOMLDecodeError:
@@ -43,5 +48,5 @@ def _check_added(before: str, after: str, path: Path) -> None:
     peers = old.pop("peers", [])
     if new.pop("peers")[:-1] != peers or new != old or not old:
         raise OperationalError(
-            f"{path} lists its peers in a form that cannot be added to: write [[peers]] tables"
+            f"cannot append a peer to {path}; list its peers as [[peers]] tables"
         )

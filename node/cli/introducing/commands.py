@@ -1,4 +1,4 @@
-"""The commands `tallystick node invite`, `prepare` and `add-peer`."""
+"""The `tallystick node invite`, `prepare` and `add-peer` commands."""
 
 from pathlib import Path
 from shlex import quote
@@ -19,20 +19,23 @@ NOWHERE = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened 
 
 def invite(
     config: Config,
-    out: Annotated[Path, typer.Option("--out", help="The file to write, for the newcomer.")],
+    out: Annotated[Path, typer.Option("--out", help="Invitation file to write.")],
     host: Annotated[
-        str, typer.Option(help="Where the newcomer reaches this node; without it, its peer_host.")
+        str,
+        typer.Option(help="Address at which the new node can reach this one (default: peer_host)."),
     ] = "",
     as_json: Json = False,
 ) -> None:
-    """Write down what a new node must know of the network: genesis, the token issuer's public keys, every peer. No secret is in it."""
+    """Write an invitation for a new node, with the genesis document, the identity provider's public
+    keys and all peers. It contains no secrets.
+    """
     from tallystick.node.api.key_sets import load_jwks
     from tallystick.node.cli.introducing.cards import NO_KEYS, Card, Invitation, check_card
 
     settings = settings_of(config, as_json)
     host = host or settings.peer_host
     if settings.role == "member" and host in NOWHERE:
-        fail(as_json, f"{settings.name} listens on {host}: say by --host at which address others reach it")  # fmt: skip
+        fail(as_json, f"{settings.name} listens on {host}; use --host to give the address at which other " "nodes can reach it")  # fmt: skip
     places = [
         (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
         *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
@@ -52,7 +55,7 @@ def invite(
             cards.append(card)
         keys = NO_KEYS if settings.jwks is None else msgspec.Raw(settings.jwks.read_bytes())
         if settings.jwks is not None:
-            load_jwks(bytes(keys))  # refuses private ones
+            load_jwks(bytes(keys))  # rejects private keys
         genesis = msgspec.Raw(settings.genesis.read_bytes())
         made = Invitation(genesis=genesis, peers=tuple(cards), jwks=keys)
         made.founded()
@@ -61,31 +64,41 @@ def invite(
         fail(as_json, words_of(error))
     words = made.fingerprint
     document = {"file": str(out), "peers": len(cards), "fingerprint": words}
-    said = f"{out} is for the newcomer. It knows {len(cards)} nodes"
-    say(as_json, document, said, f"Read to him by telephone what his `prepare` must show: {words}")
+    said = f"Send {out} to the new bank. It lists {len(cards)} nodes"
+    say(
+        as_json,
+        document,
+        said,
+        f"Read this fingerprint to them by phone; their `prepare` must print the same: {words}",
+    )
 
 
 def prepare(
-    invitation: Annotated[Path, typer.Argument(help="What `tallystick node invite` wrote.")],
-    id_: Annotated[int, typer.Option("--id", min=0, max=65_535, help="The node's number, agreed with the governor; an observer's is 1000 or more.")],
-    name: Annotated[str, typer.Option(help="The node's name, for people.")],
-    host: Annotated[str, typer.Option(help="Where the other banks' nodes reach this one; not needed for an observer.")] = "",
-    participant: Annotated[str, typer.Option(help="Name or number of its bank in genesis; without it, the node's name.")] = "",
-    peer_port: Annotated[int, typer.Option(min=1, max=65_535, help="For other nodes.")] = 7600,
-    api_port: Annotated[int, typer.Option(min=1, max=65_535, help="For clients.")] = 7601,
-    folder: Annotated[Path | None, typer.Option(help="Put everything here, not into /etc/tallystick/NAME and /var/lib/tallystick/NAME.")] = None,
+    invitation: Annotated[Path, typer.Argument(help="The file written by `tallystick node invite`.")],
+    id_: Annotated[int, typer.Option("--id", min=0, max=65_535, help="The node's id, agreed with the governor. Observer ids start at 1000.")],
+    name: Annotated[str, typer.Option(help="Display name of the node.")],
+    host: Annotated[str, typer.Option(help="Address at which other banks' nodes can reach this one. Not needed for an observer.")] = "",
+    participant: Annotated[str, typer.Option(help="Name or number of the node's bank in the genesis document (default: the node's name).")] = "",
+    peer_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for other nodes.")] = 7600,
+    api_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for API clients.")] = 7601,
+    folder: Annotated[Path | None, typer.Option(help="Put all files here instead of in /etc/tallystick/NAME and /var/lib/tallystick/NAME.")] = None,
     as_json: Json = False,
 ) -> None:  # fmt: skip
-    """Make a new node's keys and configuration. Shows what to send to the other banks, and what their governor signs."""
+    """Create a new node's keys and configuration from an invitation, and the node descriptor for
+    the other banks and the governor.
+    """
     from tallystick.node.cli.introducing.cards import check_place, fingerprint, read_invitation
     from tallystick.node.cli.introducing.preparing import CONFIGURATION, DATA, Wanted
     from tallystick.node.cli.introducing.preparing import prepare as make
 
     is_member = id_ < OBSERVER_ID_MIN
     if is_member and not host:
-        fail(as_json, "a member needs --host: the address at which the other banks' nodes reach it")
+        fail(
+            as_json,
+            "a validator requires --host: the address at which other banks' nodes can reach it",
+        )
     if folder is None and "/" in name:
-        fail(as_json, f"{name!r} cannot name a folder: give one by --folder")
+        fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
     try:
         check_place(host, peer_port if host else 0, "--host")
         read = read_invitation(invitation)
@@ -114,19 +127,27 @@ def prepare(
     group = "node" if is_member else "observer"
     lines = [
         f"{made.config} is ready.",
-        f"Send {made.card_file} to every other bank, and read to them by telephone: {words}",
-        f"Let whoever invited you read to you: {read.fingerprint}",
+        (
+            f"Send {made.card_file} to every other bank, and read this fingerprint to them by "
+            f"phone: {words}"
+        ),
+        (
+            "Ask the inviting bank to read out the invitation's fingerprint. It must be: "
+            f"{read.fingerprint}"
+        ),
         f"Then: tallystick {group} install --config {quote(str(made.config))}",
     ]
     say(as_json, document, *lines)
 
 
 def add_peer(
-    card: Annotated[Path, typer.Argument(help="The card that the other bank has sent.")],
+    card: Annotated[
+        Path, typer.Argument(help="The node descriptor (card.json) sent by the other bank.")
+    ],
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Add another bank's node to this node's peers. The running node takes it over at a SIGHUP."""
+    """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
     from tallystick.node.cli.introducing.adding import add_peer as add
     from tallystick.node.cli.introducing.cards import fingerprint, read_card
 
@@ -138,29 +159,35 @@ def add_peer(
         fail(as_json, words_of(error))
     words = fingerprint(read)
     said = (
-        f"{read.name} ({read.id}) is a peer of {settings.name} now. That bank must read to you: {words}"
+        f"Added {read.name} ({read.id}) as a peer of {settings.name}. Ask that bank to read "
+        f"out its fingerprint. It must be: {words}"
         if is_new
-        else f"{read.name} ({read.id}) was a peer of {settings.name} already"
+        else f"{read.name} ({read.id}) is already a peer of {settings.name}"
     )
     document = {"peer": read.id, "added": is_new, "fingerprint": words}
-    say(as_json, document, said, "Have it read: systemctl reload, or kill -HUP with the node's PID")
+    say(
+        as_json,
+        document,
+        said,
+        "To apply the change: systemctl reload, or kill -HUP with the node's PID",
+    )
 
 
 def _certificate_in(path: Path) -> str:
-    """The certificate alone: some keep the private key in the same file."""
+    """Return only the certificates in a PEM file, which may also contain the private key."""
     from tallystick.network.transport.tls import certificates_alone
     from tallystick.node.config import text_of
 
     try:
         return certificates_alone(text_of(path.read_bytes()).encode()).decode()
     except ValueError:
-        raise OperationalError(f"{path} holds no certificate in PEM form") from None
+        raise OperationalError(f"{path} does not contain a PEM certificate") from None
 
 
 def _participant(genesis: Genesis, wanted: str) -> int:
-    """The number of a bank in genesis."""
+    """Return the id of the participant with this name or number in the genesis document."""
     found = [int(each.id) for each in genesis.participants if wanted in (each.name, str(each.id))]
     if not found:
         names = ", ".join(each.name for each in genesis.participants[:20])
-        raise OperationalError(f"genesis lists no participant {wanted!r}: name the bank by --participant. It lists {names}")  # fmt: skip
+        raise OperationalError(f"genesis lists no participant {wanted!r}; use --participant with one of: {names}")  # fmt: skip
     return found[0]

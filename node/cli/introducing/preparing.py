@@ -1,7 +1,7 @@
-"""Makes a new node's configuration, keys and folders from an invitation.
+"""Creates a new node's configuration, keys and directories from an invitation.
 
-Decided here: where things lie on a server, and what the configuration says first. Not here: what the unit of the service allows (`installing`), how the
-governor lets a member in (`wallet`).
+This module defines the default file layout and the initial configuration. The systemd unit is
+created by `node.cli.installing`, and the governor admits a validator with the `wallet` commands.
 """
 
 import json
@@ -28,7 +28,7 @@ CONFIGURATION: Final = Path("/etc/tallystick")
 DATA: Final = Path("/var/lib/tallystick")
 
 _NODE: Final = """\
-# One node. docs/operating.md names every setting and its default.
+# Node configuration. See docs/operating.md for all settings and their defaults.
 role = {role}
 id = {id}
 name = {name}
@@ -36,52 +36,52 @@ genesis = "genesis.json"
 data = {data}
 tls_key = {tls_key}
 tls_certificate = "tls.crt"
-# Where clients reach it: an address of this machine, or "::" for all.
+# Address for API clients: an address of this machine, or "::" for all.
 api_host = "127.0.0.1"
 api_port = {api_port}
 """
 _JWKS: Final = """\
-# Public keys of whoever issues tokens for this node.
+# Public keys of the identity provider that issues this node's access tokens.
 jwks = "jwks.json"
 """
 _VOTING: Final = """\
-# Genesis does not know this id.
+# This id is not in the genesis document.
 joining = true
 vote_key = {vote_key}
 checkpoint_key = {checkpoint_key}
-# Never copy the guard back to an older state, never run two nodes with it.
+# Double-sign guard. Never restore an older copy, and never share it between two nodes.
 guard = {guard}
 peer_host = {peer_host}
 peer_port = {peer_port}
 """
 _STORAGE: Final = """
 [storage]
-# Opens the data folder. Keep a copy elsewhere, never beside a copy of the data.
+# Encrypts the data directory. Back it up separately from the data.
 key = {key}
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What the operator has chosen for the new node."""
+    """The operator's settings for a new node."""
 
     id: int
     name: str
     participant: int
-    """The bank's number in genesis; an observer needs none."""
+    """The bank's id in the genesis document. Not used for an observer."""
     host: str
-    """Where other nodes reach it; empty for an observer."""
+    """The address at which other nodes reach this one, or empty for an observer."""
     peer_port: int
     api_port: int
     configuration: Path
-    """New folder for what may be read."""
+    """New directory for the configuration and other non-secret files."""
     data: Path
-    """New folder for its keys and its ledger."""
+    """New directory for the keys and the ledger."""
 
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """The new node, and the file that the others get."""
+    """A newly prepared node, and the descriptor to send to the other banks."""
 
     config: Path
     card: Card
@@ -94,12 +94,14 @@ class Made:
 
 
 def prepare(invitation: Invitation, wanted: Wanted) -> Made:
-    """Write everything and return it. Nothing may be there yet. Raises `OperationalError` and `OSError`."""
+    """Create the new node's files in directories that must be empty or absent. May raise
+    `OperationalError` or `OSError`.
+    """
     genesis = invitation.founded()
     _check_free(genesis, invitation, wanted)
     for folder in (wanted.configuration, wanted.data):
         if not is_unused(folder):
-            raise OperationalError(f"{folder} is there already; name a new or empty folder")
+            raise OperationalError(f"{folder} already exists; specify a new or empty directory")
     with ExitStack() as half_made:
         for folder in (wanted.configuration, wanted.data):
             if folder.exists():  # it may be a mount point
@@ -112,7 +114,7 @@ def prepare(invitation: Invitation, wanted: Wanted) -> Made:
 
 
 def _empty(folder: Path) -> None:
-    """Delete what a failed `prepare` has written into a folder that was empty before."""
+    """Delete the files that a failed `prepare` wrote to a previously empty directory."""
     with suppress(OSError):
         for path in user_entries(folder):
             if path.is_dir():
@@ -150,7 +152,7 @@ def _written(invitation: Invitation, wanted: Wanted, genesis: Genesis) -> Made:
 
 
 def write_certificate(peer: Card, configuration: Path) -> str:
-    """Write a peer's certificate beside a node's configuration, and return its path relative to that."""
+    """Save a peer's certificate under the configuration directory, and return its relative path."""
     name = f"peers/{peer.id}.crt"
     (configuration / "peers").mkdir(exist_ok=True, mode=0o755)
     write_output(configuration / name, peer.certificate.encode())
@@ -159,30 +161,32 @@ def write_certificate(peer: Card, configuration: Path) -> str:
 
 
 def peer_table(peer: Card, certificate: str) -> str:
-    """The `[[peers]]` table for a node.toml."""
+    """Return the peer's `[[peers]]` table for node.toml."""
     text = (
         f"\n[[peers]]\nid = {peer.id}\nname = {toml(peer.name)}\n"
         f"tls_key_hash = {toml(peer.key_hash)}\ncertificate = {toml(certificate)}\n"
     )
     if peer.host:
         return text + f"host = {toml(peer.host)}\nport = {peer.port}\n"
-    return text + 'role = "observer"           # it dials us\n'
+    return text + 'role = "observer"           # connects to this node\n'
 
 
 def toml(text: str) -> str:
-    """A string in quotes, as TOML reads it."""
+    """Return `text` as a quoted TOML string."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 def _check_free(genesis: Genesis, invitation: Invitation, wanted: Wanted) -> None:
-    """Raise `OperationalError` if the id is somebody's, or the bank is none of this network's."""
+    """Raise `OperationalError` if the id is in use, the name or bank is invalid, or a peer's key
+    contradicts the genesis document.
+    """
     taken = {card.id for card in invitation.peers}
     taken |= {int(each.id) for each in genesis.members} | {int(each.id) for each in genesis.spares}
     if wanted.id in taken:
-        raise OperationalError(f"the id {wanted.id} is taken; free is {_free(taken, wanted.id)}, for example")  # fmt: skip
+        raise OperationalError(f"id {wanted.id} is already in use; {_free(taken, wanted.id)} is available")  # fmt: skip
     if ":" in wanted.name or not is_name(wanted.name):
         raise OperationalError(
-            f"{wanted.name!r} cannot be a node's name: it takes letters that show, and no colon"
+            f"{wanted.name!r} is not a valid node name; use printable characters and no colon"
         )
     if wanted.id < OBSERVER_ID_MIN and wanted.participant not in {
         each.id for each in genesis.participants
@@ -192,17 +196,20 @@ def _check_free(genesis: Genesis, invitation: Invitation, wanted: Wanted) -> Non
         listed = next((each for each in genesis.members if each.id == card.id), None)
         if listed is not None and listed.tls_key_hash.hex() != card.key_hash:
             raise OperationalError(
-                f"the invitation gives {card.name} another key than its genesis document: somebody has changed it"
+                f"the invitation's key for {card.name} differs from its genesis document: the "
+                "invitation has been modified"
             )
 
 
 def _free(taken: set[int], like: int) -> int:
-    """The lowest free id of the same role."""
+    """Return the lowest unused id for the same role as `like`."""
     return next(each for each in range(OBSERVER_ID_MIN if like >= OBSERVER_ID_MIN else 0, 2**16) if each not in taken)  # fmt: skip
 
 
 def _make_keys(wanted: Wanted) -> str:
-    """Make the keys; returns what the governor needs, empty for an observer."""
+    """Generate the node's keys, and return the `--joining` value for the governor, or "" for an
+    observer.
+    """
     keys, joining = wanted.data / "keys", ""
     if wanted.id < OBSERVER_ID_MIN:
         made = make_member_keys(wanted.data, wanted.name)

@@ -1,1 +1,1 @@
-"""The commands `tallystick ledger …`."""
+"""The `tallystick ledger` commands."""

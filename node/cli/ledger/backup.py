@@ -1,4 +1,4 @@
-"""Runs `tallystick ledger backup` and `restore`, and prints their results."""
+"""Implements `tallystick ledger backup` and `tallystick ledger restore`."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -19,13 +19,16 @@ from tallystick.node.upkeep.segments import BACKED_UP, SEGMENT_BYTES
 from tallystick.node.upkeep.verify.findings import Depth
 
 SIGNED_BEFORE = (
-    "this node's guard has signed before, so it is ahead of what was restored, and `tallystick node run` will refuse:"
-    " a member that forgot its votes must not vote. Bring the bank back under its spare id; the ledger serves its new node"
+    "this node's double-sign guard is ahead of the restored ledger, so `tallystick node run` "
+    "will refuse to start: a validator that has lost its votes must not vote. Replace it "
+    "using the bank's spare id; the new node can use this ledger"
 )
 
 
 def back_up(config: Path, to: Path, token: Path | None, key: str | None, as_json: bool) -> None:
-    """Make a backup in the folder `to`, and print what it holds. With `token` the running node is asked for it."""
+    """Create a backup in `to` and print a summary. With `token`, fetch the data from the running
+    node.
+    """
     settings, display = settings_of(config, as_json), Display(as_json)
     try:
         keys = keys_of(settings) if key is None else keys_named([key])
@@ -45,16 +48,19 @@ def back_up(config: Path, to: Path, token: Path | None, key: str | None, as_json
         "key": None if seals is None else seals.id,
     }
     if seals is None:
-        kept = "it is in clear, as the node's data are: keep it where nobody reads it"
+        kept = "not encrypted, like the node's data: store it securely"
     else:
-        kept = f"sealed under {seals.source}, whose id is {seals.id}: without a copy of that key it is worth nothing"
+        kept = (
+            f"encrypted with {seals.source} (key id {seals.id}): it cannot be restored without "
+            "that key"
+        )
     say(
         as_json,
         document,
         f"{to}: {settings.name} up to height {manifest.height:,}, {manifest.rows:,} rows",
         f"  state root {manifest.state_root}, certified by {'genesis' if not manifest.height else 'a quorum'}",
         f"  {kept}",
-        "  neither keys nor guard nor votes are in it; `tallystick ledger verify` looks at it as at any ledger",
+        "  it contains no keys, double-sign guard or votes; check it with `tallystick ledger verify`",
     )
 
 
@@ -64,7 +70,7 @@ def _backed_up(
     if token is not None:
         if settings.role == "observer":
             raise OperationalError(
-                "an observer gives no backup while it runs: stop it, and leave --token out"
+                "a running observer cannot be backed up: stop it and omit --token"
             )
         try:
             text = token.read_text().strip()
@@ -85,9 +91,9 @@ def _backed_up(
 def restore_ledger(
     source: Path, config: Path, depth: str, opens: Sequence[str], as_json: bool
 ) -> None:
-    """Restore a ledger from a backup; print what was proven, and whether this node may vote."""
+    """Restore a ledger from a backup, and print what was verified and whether the node may vote."""
     if depth not in ("merkle", "execute"):
-        fail(as_json, f"--depth takes merkle, execute; got {depth!r}")
+        fail(as_json, f"--depth must be merkle or execute; got {depth!r}")
     settings, display = settings_of(config, as_json), Display(as_json)
     try:
         done = restore(
@@ -121,11 +127,11 @@ def _restored_document(done: Restored, signed: bool) -> dict[str, object]:
 
 def _restored_lines(done: Restored, settings: NodeConfig, signed: bool) -> list[str]:
     manifest = done.manifest
-    certifier = "a quorum of members" if manifest.height else "genesis"
+    certifier = "a quorum of validators" if manifest.height else "genesis"
     lines = [
         f"{settings.data}: restored up to height {manifest.height:,}",
-        f"  state root {manifest.state_root}: computed from what is stored, certified by {certifier}",
+        f"  state root {manifest.state_root}: recomputed from the stored data, certified by {certifier}",
     ]
     if signed:
         return [*lines, f"  {SIGNED_BEFORE}"]
-    return [*lines, "  it follows the network from there when it is started"]
+    return [*lines, "  the node will catch up from this height when it starts"]

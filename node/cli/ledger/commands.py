@@ -1,9 +1,10 @@
-"""The commands `tallystick ledger` verify, repair, backup, restore, prune, compare and export.
+"""The `tallystick ledger` commands: verify, repair, backup, restore, prune, compare and export.
 
-Exit codes: 0 the ledger is sound, it was done, or both are the same; 1 not possible, and the message says why; 2 the
-command line is wrong; 3 a stored record is damaged or missing, or the two ledgers differ; 4 certified blocks give
-another result when this release executes them, which no repair can change. The code of each command is imported when
-it is called, so that others start quickly.
+Exit codes: 0 success, the ledger is intact, or the ledgers match; 1 failure, explained in the
+message; 2 invalid command line; 3 a stored record is damaged or missing, or the ledgers differ; 4
+this release computes a different result for certified blocks, which a repair cannot fix.
+
+Each command imports its implementation lazily to keep startup fast.
 """
 
 from pathlib import Path
@@ -17,41 +18,43 @@ ledger_app = typer.Typer(
     no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
 )
 
-Config = Annotated[Path, typer.Option("--config", help="The node's node.toml.")]
+Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 Opens = Annotated[
     list[str] | None,
     typer.Option(
         "--key",
         metavar="SOURCE",
-        help="What opens sealed files, beside the keys of --config: file:PATH, env:NAME or pkcs11:… May be repeated.",
+        help="Additional decryption key, besides those in --config: file:PATH, env:NAME or "
+        "pkcs11:… Can be repeated.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of sentences.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @ledger_app.command("verify")
 def verify(
     target: Annotated[
-        Path | None, typer.Argument(metavar="[DIR]", help="A data folder, a backup, or an archive.")
+        Path | None, typer.Argument(metavar="[DIR]", help="A data directory, backup or archive.")
     ] = None,
-    config: Annotated[Path | None, typer.Option("--config", help="The node's node.toml.")] = None,
+    config: Annotated[Path | None, typer.Option("--config", help="Path to node.toml.")] = None,
     genesis: Annotated[
         Path | None,
-        typer.Option("--genesis", help="The network's genesis file, where no --config names it."),
+        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
     ] = None,
     depth: Annotated[
         str,
         typer.Option(
             "--depth",
             "--level",
-            help="records, headers, merkle or execute; each includes those before.",
+            help="records, headers, merkle or execute. Each includes the previous checks.",
         ),
     ] = "merkle",
     key: Opens = None,
     as_json: Json = False,
 ) -> None:
-    """Check every record of a stopped node's ledger and archive, or of a backup, and report each damaged one.
-    Changes nothing."""
+    """Verify a backup, or a stopped node's ledger and archive, and report every damaged record.
+    Changes nothing.
+    """
     from tallystick.node.cli.ledger.verify import verify_ledger
 
     verify_ledger(target, config, genesis, depth, key or (), as_json)
@@ -61,28 +64,35 @@ def verify(
 def repair(
     config: Config,
     rebuild: Annotated[
-        bool, typer.Option("--rebuild", help="Make the ledger again even if nothing is found.")
+        bool, typer.Option("--rebuild", help="Rebuild the ledger even if no damage is found.")
     ] = False,
     snapshot: Annotated[
         bool,
         typer.Option(
             "--from-snapshot",
-            help="Take the members' snapshot: for a node that was away for longer than they keep blocks.",
+            help="Rebuild from the validators' snapshot, for a node that was offline for longer "
+            "than they keep blocks.",
         ),
     ] = False,
     give_up_held: Annotated[
         bool,
-        typer.Option("--give-up-held", help="Go on though payments held for others are lost here."),
+        typer.Option(
+            "--give-up-held",
+            help="Continue even if pending payments that this node stored for other nodes are lost.",
+        ),
     ] = False,
     archive: Annotated[
         Path | None,
-        typer.Option("--archive", help="The folder of its archive, if [storage] does not name it."),
+        typer.Option(
+            "--archive", help="The node's archive directory, if it is not set in node.toml."
+        ),
     ] = None,
     key: Opens = None,
     as_json: Json = False,
 ) -> None:
-    """Report what is damaged in a stopped node's ledger, and rebuild it from certified blocks: its own, archived
-    ones, or its peers'."""
+    """Find damage in a stopped node's ledger and rebuild it from certified blocks, taken from the
+    node itself, its archive or its peers.
+    """
     from tallystick.node.cli.ledger.repair import repair_ledger
 
     repair_ledger(config, rebuild, snapshot, give_up_held, as_json, archive, key or ())
@@ -91,16 +101,20 @@ def repair(
 @ledger_app.command("backup")
 def backup(
     config: Config,
-    to: Annotated[Path, typer.Option("--to", help="A folder that is empty or does not exist.")],
+    to: Annotated[
+        Path, typer.Option("--to", help="Destination directory, which must be empty or not exist.")
+    ],
     token: Annotated[
         Path | None,
-        typer.Option(help="A token file with the scope operate, for a node that runs."),
+        typer.Option(
+            help="File with a token that has the operate scope. Required if the node is running."
+        ),
     ] = None,
     key: Annotated[
         str | None,
         typer.Option(
             metavar="SOURCE",
-            help="Seal it under this key, not the node's own: file:PATH, env:NAME or pkcs11:…",
+            help="Encrypt with this key instead of the node's: file:PATH, env:NAME or pkcs11:…",
         ),
     ] = None,
     keep: Annotated[
@@ -108,12 +122,14 @@ def backup(
         typer.Option(
             min=1,
             metavar="N",
-            help="Make a series in --to: a new folder each time, named after the moment, of which the newest N stay.",
+            help="Create a timestamped subdirectory of --to for each backup, and keep the latest N.",
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Copy the certified ledger into a folder of its own, sealed like the node's data, from a stopped or a running node."""
+    """Back up the certified ledger of a stopped or running node. The backup is encrypted if the
+    node's data is.
+    """
     from tallystick.node.cli.ledger.backup import back_up
     from tallystick.node.cli.ledger.keeping import drop_old, next_folder
 
@@ -122,26 +138,30 @@ def backup(
         try:
             drop_old(to, keep)
         except OSError as error:
-            fail(as_json, f"the new backup is there, but an old one stays: {words_of(error)}")
+            fail(
+                as_json,
+                f"the backup was created, but an old one could not be deleted: {words_of(error)}",
+            )
 
 
 @ledger_app.command("restore")
 def restore(
-    source: Annotated[Path, typer.Argument(metavar="BACKUP", help="The folder of a backup.")],
+    source: Annotated[Path, typer.Argument(metavar="BACKUP", help="The backup directory.")],
     config: Config,
     depth: Annotated[
         str,
         typer.Option(
             "--depth",
             "--level",
-            help="merkle, or execute: every block through the contracts again.",
+            help="merkle, or execute to also re-execute every block.",
         ),
     ] = "merkle",
     key: Opens = None,
     as_json: Json = False,
 ) -> None:
-    """Make a node's ledger from a backup, if all its bytes are right and a quorum's certificate proves its state
-    root."""
+    """Restore a node's ledger from a backup, after verifying its contents and the quorum
+    certificate for its state root.
+    """
     from tallystick.node.cli.ledger.backup import restore_ledger
 
     restore_ledger(source, config, depth, key or (), as_json)
@@ -151,15 +171,17 @@ def restore(
 def prune(
     config: Config,
     archive: Annotated[
-        Path, typer.Option("--archive", help="The folder of archive files; made if not there.")
+        Path, typer.Option("--archive", help="The archive directory. Created if it does not exist.")
     ],
     back: Annotated[
-        bool, typer.Option("--put-back", help="Take blocks back from the archive.")
+        bool, typer.Option("--put-back", help="Restore blocks from the archive.")
     ] = False,
     key: Opens = None,
     as_json: Json = False,
 ) -> None:
-    """Move a stopped node's old blocks into an archive; balances and their proofs stay."""
+    """Move a stopped node's old blocks to an archive. Balances and their proofs remain
+    available.
+    """
     from tallystick.node.cli.ledger.prune import prune_ledger
 
     prune_ledger(config, archive, back, key or (), as_json)
@@ -168,23 +190,28 @@ def prune(
 @ledger_app.command("compare")
 def compare(
     a: Annotated[
-        str, typer.Argument(help="A node.toml, a data folder, a backup, or a node's https address.")
+        str, typer.Argument(help="A node.toml, data directory, backup, or a node's https URL.")
     ],
-    b: Annotated[str, typer.Argument(help="Another one.")],
+    b: Annotated[
+        str, typer.Argument(help="The ledger to compare it with, in any of the same forms.")
+    ],
     genesis: Annotated[Path, typer.Option("--genesis", help="The network's genesis file.")],
     token: Annotated[
-        Path | None, typer.Option(help="A token file with the scope read:all, for an address.")
+        Path | None,
+        typer.Option(help="File with a token that has the read:all scope. Required for a URL."),
     ] = None,
     certificate: Annotated[
-        Path | None, typer.Option(help="The node's certificate file, for an address.")
+        Path | None, typer.Option(help="The node's certificate file. Required for a URL.")
     ] = None,
     evidence: Annotated[
-        Path | None, typer.Option(help="Where to write the evidence of both, as JSON.")
+        Path | None, typer.Option(help="Write evidence from both ledgers to this JSON file.")
     ] = None,
     key: Opens = None,
     as_json: Json = False,
 ) -> None:
-    """Find the first block, transaction and key in which two ledgers differ. Exit code 3 if they do."""
+    """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if they
+    differ.
+    """
     from tallystick.node.cli.ledger.compare import compare_ledgers
 
     compare_ledgers((a, b), genesis, (certificate, token), evidence, key or (), as_json)
@@ -193,20 +220,23 @@ def compare(
 @ledger_app.command("export")
 def export(
     config: Config,
-    token: Annotated[Path, typer.Option(help="A token file with any scope.")],
+    token: Annotated[Path, typer.Option(help="File with an access token of any scope.")],
     tiles: Annotated[
-        Path, typer.Option(help="The folder of static files; made if it is not there.")
+        Path,
+        typer.Option(help="Output directory for the static files. Created if it does not exist."),
     ],
     cosigned: Annotated[
         Path | None,
         typer.Option(
-            help="A witness's cosigned note of the folder's checkpoint: add its lines, export nothing."
+            help="Instead of exporting, add the signatures from this cosigned note to the "
+            "directory's checkpoint."
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Write a running node's history as tiles for a web server, up to its newest checkpoint. Only new files are
-    written."""
+    """Export a running node's history up to its latest checkpoint as static tiles for a web server.
+    Only new files are written.
+    """
     from tallystick.network.wire.faults import OperationalError
     from tallystick.network.wire.genesis import genesis_from_json
     from tallystick.node.cli.ledger.export import add_cosignatures, export_tiles
@@ -230,4 +260,4 @@ def export(
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
     said = {"size": done.size, "files": done.written}
-    say(as_json, said, f"{tiles} holds {done.size} links; {done.written} files are new")
+    say(as_json, said, f"{tiles} contains {done.size} block hashes; {done.written} files are new")

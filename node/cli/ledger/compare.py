@@ -1,4 +1,4 @@
-"""Runs `tallystick ledger compare`, and reads running nodes as one side of the comparison."""
+"""Implements `tallystick ledger compare`, including comparison with a running node over its API."""
 
 import json
 from collections.abc import Sequence
@@ -36,8 +36,9 @@ def compare_ledgers(
     opens: Sequence[str],
     as_json: bool,
 ) -> None:
-    """Print where the two ledgers part, and exit with 3 if they do. `credentials` are certificate and token for a
-    node's address."""
+    """Print where two ledgers diverge, and exit with 3 if they do. `credentials` are the
+    certificate and token for a node given by URL.
+    """
     display = Display(as_json)
     try:
         if evidence is not None:
@@ -50,7 +51,7 @@ def compare_ledgers(
     display.finish()
     lines = [found.sentence]
     if evidence is not None and found.differs:
-        lines.append(f"the evidence is in {evidence}")
+        lines.append(f"evidence written to {evidence}")
     say(as_json, found.document(), *lines)
     raise typer.Exit(EXIT_DAMAGED if found.differs else 0)
 
@@ -75,7 +76,7 @@ def _compared(
                 sides.append(HttpSide(name, _client(name, *credentials)))
                 continue
             place = places[name]
-            if place.backup:  # its node is often the other side, whose keys open it
+            if place.backup:  # the other side is often its node, which has the keys
                 place = replace(place, keys=keys)
             store, _ = stack.enter_context(opened(place))
             sides.append(StoredSide(name, store))
@@ -88,7 +89,7 @@ def _compared(
 
 def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClient:
     if certificate is None or token is None:
-        raise OperationalError(f"{url} is a node: --certificate and --token are needed to ask it")
+        raise OperationalError(f"--certificate and --token are required to query the node at {url}")
     try:
         return NodeClient.at(url, certificate, token.read_text().strip())
     except OSError as error:
@@ -96,7 +97,9 @@ def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClien
 
 
 class HttpSide:
-    """Implements `comparing.Side` for a running node: reads its blocks, and outcomes from their receipts."""
+    """Reads blocks and receipts from a running node for a ledger comparison. Implements
+    `comparing.Side`.
+    """
 
     def __init__(self, name: str, client: NodeClient) -> None:
         self.name = name
@@ -107,7 +110,7 @@ class HttpSide:
         self.height, self.first = int(status["height"]), int(status["first"])
 
     def link(self, height: int) -> bytes:
-        if height == self.first - 1:  # the first block names its parent
+        if height == self.first - 1:  # use the first block's parent hash
             return bytes.fromhex(self._document(self.first)["header"]["parent_link"])
         return bytes.fromhex(self._document(height)["link"])
 
@@ -124,7 +127,9 @@ class HttpSide:
         return Seen(header, result, certificate, ids, None, None)
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Return the node's outcomes of these transactions, from their receipts; None if one of them is missing."""
+        """Return the outcomes of these transactions from the node's receipts, or None if any
+        receipt is unavailable.
+        """
         found: list[bytes] = []
         for raw in bodies:
             transaction = decode(raw)
@@ -147,7 +152,9 @@ class HttpSide:
         try:
             document = json.loads(self._client.read(path))
         except ValueError as error:
-            raise OperationalError(f"{self.name}: the answer is not JSON: {error}") from None
+            raise OperationalError(
+                f"{self.name}: the response is not valid JSON: {error}"
+            ) from None
         if not isinstance(document, dict):
-            raise OperationalError(f"{self.name}: the answer is not a JSON object")
+            raise OperationalError(f"{self.name}: the response is not a JSON object")
         return document

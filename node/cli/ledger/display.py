@@ -1,4 +1,4 @@
-"""Shows the progress and the findings of the ledger's commands on a terminal."""
+"""Terminal output of progress and findings for the `tallystick ledger` commands."""
 
 import sys
 import time
@@ -8,12 +8,14 @@ import typer
 from tallystick.node.upkeep.verify.findings import Finding
 
 SHOWN_MAX = 20
-"""Findings that people see; JSON output has all that were kept."""
+"""Maximum number of findings in text output. JSON output includes all that were recorded."""
 SECONDS_PER_LINE = 0.5
 
 
 class Display:
-    """Shows progress on standard error: one line, rewritten in place, on a terminal; nothing elsewhere."""
+    """A single-line progress indicator on standard error. Prints nothing unless that is a
+    terminal.
+    """
 
     def __init__(self, quiet: bool) -> None:
         self._quiet = quiet or not sys.stderr.isatty()
@@ -22,7 +24,7 @@ class Display:
         self.began = self._began
 
     def __call__(self, stage: str, done: int, total: int) -> None:
-        """Show the progress; this is a `findings.Progress`."""
+        """Update the progress line. Implements `findings.Progress`."""
         now = time.monotonic()
         if stage != self._stage:
             self._stage, self._began, self._said = stage, now, 0.0
@@ -34,14 +36,14 @@ class Display:
         typer.echo(f"\r\x1b[K  {stage}: {done:,}{of}, {speed:,.0f}/s", nl=False, err=True)
 
     def finish(self) -> float:
-        """Clear the line, and return the seconds since the beginning."""
+        """Clear the progress line and return the elapsed time in seconds."""
         if not self._quiet:
             typer.echo("\r\x1b[K", nl=False, err=True)
         return time.monotonic() - self.began
 
 
 def told(findings: tuple[Finding, ...], left_out: int = 0) -> list[str]:
-    """Return the findings as lines for people."""
+    """Format findings as lines of text, showing at most `SHOWN_MAX`."""
     lines = [f"  {finding.sentence()}" for finding in findings[:SHOWN_MAX]]
     more = len(findings) - SHOWN_MAX + left_out
     if more > 0:

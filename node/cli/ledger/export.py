@@ -1,10 +1,10 @@
-"""`tallystick ledger export`: writes a running node's history as a folder of static files, for a web server or a CDN
-(C2SP tlog-tiles).
+"""Implements `tallystick ledger export`, which writes a running node's history as static files for
+a web server or CDN (C2SP tlog-tiles).
 
-Run it repeatedly, from a timer: it asks only for what is new, writes each full tile once and for ever, and replaces
-the checkpoint last, so that a reader never finds one whose tiles are missing. Decided here: nothing is written
-before a quorum's checkpoint verifies against genesis and the links give its root. Not here: names and contents of
-the files (`network.proofs.tiles`).
+The command is meant to run periodically. It fetches only new data, never rewrites a full tile, and
+replaces the checkpoint last, so that readers never see a checkpoint with missing tiles. Nothing is
+written until the checkpoint verifies against the genesis document and the block hashes match its
+root. The file format is defined in `network.proofs.tiles`.
 """
 
 import os
@@ -30,16 +30,19 @@ DOCUMENT = "checkpoint.json"
 
 @dataclass(frozen=True, slots=True)
 class Exported:
-    """The result: the number of links that the folder holds now, and of files written."""
+    """The result of an export: the number of block hashes in the directory, and the number of files
+    written.
+    """
 
     size: int
     written: int
-    """Files written, not counting the checkpoint's two."""
+    """Number of files written, excluding the two checkpoint files."""
 
 
 def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported:
-    """Bring the folder up to the node's newest checkpoint, and return the result. Raises `OperationalError`, which
-    says what is wrong; nothing has been replaced then."""
+    """Update `folder` to the node's latest checkpoint. If `OperationalError` is raised, no file has
+    been replaced.
+    """
     path = "/v1/checkpoints/latest"
     encoded = client.read(path)
     document = _document(encoded, genesis)
@@ -47,17 +50,18 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
     note = parse_note(client.read(f"/v1/checkpoints/{height}?form=note"))
     head = document.checkpoint.statement.head(genesis)
     if note.head != head:
-        raise OperationalError("the node's note and its document say two things")
+        raise OperationalError("the node's signed note does not match its checkpoint document")
     links, before = _links_in(folder, genesis)
     if before > head.size:
         raise OperationalError(
-            f"the folder holds {before} links and the node's newest checkpoint {head.size}: ask another node"
+            f"the directory already has {before} block hashes, but the node's latest "
+            f"checkpoint covers only {head.size}; try another node"
         )
     while len(links) < head.size:
         links += _links_from(client, len(links), head.size)
     log = Log(map(leaf_hash, links))
     if log.root() != head.root:
-        raise OperationalError("the links do not lead to the checkpoint's root")
+        raise OperationalError("the block hashes do not match the checkpoint's root")
     folder.mkdir(parents=True, exist_ok=True)
     written = sum(_write_tile(folder, tile, tile.content(log, links)) for tile in tiles_of(head.size, before))  # fmt: skip
     _replace(folder / DOCUMENT, encoded)
@@ -67,10 +71,11 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
 
 
 def add_cosignatures(folder: Path, cosigned: bytes) -> int:
-    """Add the lines of a witness's note to the folder's own note of the same checkpoint, and return how many were new.
+    """Add a witness's signature lines to the exported checkpoint note, and return how many were
+    new.
 
-    Readers verify the lines with the keys that they trust. Raises `OperationalError` if the note is for another
-    checkpoint.
+    The lines are not verified here; readers verify them with the keys that they trust. Raise
+    `OperationalError` if the note is for a different checkpoint.
     """
     file = folder / CHECKPOINT
     try:
@@ -78,16 +83,22 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
     except (OSError, Refused) as error:
         raise OperationalError(f"{file} or the cosigned note cannot be read: {error}") from None
     if own.head != theirs.head:
-        raise OperationalError("the cosigned note is another checkpoint than the folder's")
+        raise OperationalError(
+            "the cosigned note is for a different checkpoint than the exported one"
+        )
     new = tuple(dict.fromkeys(line for line in theirs.lines if line not in own.lines))
     if len(own.lines) + len(new) > bounds.NOTE_LINES_MAX:
-        raise OperationalError(f"a note has at most {bounds.NOTE_LINES_MAX} lines")
+        raise OperationalError(
+            f"the note would exceed the limit of {bounds.NOTE_LINES_MAX} signature lines"
+        )
     _replace(file, Note(own.head, own.lines + new).text().encode())
     return len(new)
 
 
 def _with_lines_of(folder: Path, note: Note) -> Note:
-    """Return the note with all lines that the folder already has for the same checkpoint, mainly those of witnesses."""
+    """Return `note` with any signature lines, mainly from witnesses, that the directory already has
+    for the same checkpoint.
+    """
     file = folder / CHECKPOINT
     known = parse_note(file.read_bytes()) if file.exists() else note
     if known.head != note.head:
@@ -103,22 +114,25 @@ def _document(encoded: bytes, genesis: Genesis) -> CheckpointDocument:
         raise OperationalError(f"the node's checkpoint cannot be read: {refused.detail}") from None
     verdict = verify_checkpoint(document, genesis)
     if verdict.failed is not None:
-        raise OperationalError(f"the node's checkpoint does not verify: {verdict.failed.sentence}")
+        raise OperationalError(
+            f"the node's checkpoint failed verification: {verdict.failed.sentence}"
+        )
     return document
 
 
 def _links_from(client: NodeClient, first: int, size: int) -> list[bytes]:
-    """Return the next links, at least one."""
+    """Fetch at least one block hash, starting at height `first`."""
     data = client.read(f"/v1/history/links?from={first}")
     links = [data[at : at + LINK_BYTES] for at in range(0, len(data), LINK_BYTES)]
     if not links or len(links[-1]) != LINK_BYTES:
-        raise OperationalError(f"the node gave no links from height {first} on")
+        raise OperationalError(f"the node returned no block hashes starting at height {first}")
     return links[: size - first]
 
 
 def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
-    """Return the links that an earlier export wrote, and their number. Raises `OperationalError` if they are not
-    whole."""
+    """Return the previously exported block hashes and their count. Raise `OperationalError` if they
+    are damaged or incomplete.
+    """
     file = folder / CHECKPOINT
     if not file.exists():
         return [], 0
@@ -134,16 +148,19 @@ def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
             for at in range(0, len(bundle), ENTRY_BYTES)
         ]
     except (OSError, Refused) as error:
-        raise OperationalError(f"{folder} is damaged ({error}): export into a new folder") from None
+        raise OperationalError(
+            f"{folder} is damaged ({error}); export to a new directory"
+        ) from None
     root = Log(map(leaf_hash, links)).root()
     if len(links) != size or (size == head.size and root != head.root):
-        raise OperationalError(f"{folder} is damaged (its tiles are not its checkpoint's): export into a new folder")  # fmt: skip
+        raise OperationalError(f"{folder} is damaged (its tiles do not match its checkpoint); export to a new " "directory")  # fmt: skip
     return links, size
 
 
 def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
-    """Write a tile, and return whether it was new. An existing tile is never changed; raises `OperationalError` if
-    it differs."""
+    """Write a tile unless it exists, and return whether it was new. Raise `OperationalError` if the
+    existing tile differs.
+    """
     path = folder / tile.path
     try:
         known = path.read_bytes()
@@ -152,7 +169,9 @@ def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
         _replace(path, content)
         return True
     if known != content:
-        raise OperationalError(f"{path} differs from the certified history, and tiles never change")
+        raise OperationalError(
+            f"{path} differs from the certified history; existing tiles are never overwritten"
+        )
     return False
 
 
@@ -166,8 +185,9 @@ def _replace(path: Path, content: bytes) -> None:
 
 
 def _sweep(folder: Path, size: int) -> None:
-    """Delete partial tiles that are now full ones, which the format allows; the newest are kept for readers with an
-    older checkpoint."""
+    """Delete partial tiles that full tiles have superseded, as the format allows. The newest are
+    kept for readers with an older checkpoint.
+    """
     for tile in tiles_of(size):
         partial = folder / f"{tile.path}.p"
         if tile.full and tile.index >= size // WIDTH - 2 and partial.is_dir():

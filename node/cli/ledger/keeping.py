@@ -1,6 +1,7 @@
-"""Keeps the newest of a series of backups, each in a folder that is named after its moment.
+"""Rotates a series of backups, each stored in a directory named after its timestamp.
 
-Decided here: which folders may ever be deleted: those that this module has named. Not here: what a backup holds (`node.upkeep.backup`).
+Only directories with such names are ever deleted. The backup format is defined in
+`node.upkeep.backup`.
 """
 
 import re
@@ -14,12 +15,14 @@ _NAMED: Final = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z")
 
 
 def next_folder(series: Path, now: datetime | None = None) -> Path:
-    """Return the folder for a backup that is made now. It does not exist yet."""
+    """Return the path for a new backup in `series`, without creating it."""
     return series / (now or datetime.now(UTC)).strftime(_FORM)
 
 
 def drop_old(series: Path, keep: int) -> list[Path]:
-    """Delete all but the newest `keep` backups of a series, and return them. One that was cut off has no manifest, and goes as well."""
+    """Delete all but the newest `keep` backups and return the deleted paths. Incomplete backups,
+    which have no manifest, are also deleted.
+    """
     named = sorted(each for each in series.iterdir() if _NAMED.fullmatch(each.name))
     whole = [each for each in named if (each / "manifest.json").is_file()]
     kept = set(whole[-keep:])

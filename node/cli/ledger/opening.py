@@ -1,4 +1,6 @@
-"""Opens the ledger that a command names: a node's, a data folder or a backup."""
+"""Opens the ledger given on a command line as a node configuration, a data directory or a
+backup.
+"""
 
 import shutil
 from collections.abc import Callable, Iterator, Sequence
@@ -23,39 +25,46 @@ from tallystick.node.upkeep.ports import WritableStore
 from tallystick.node.upkeep.stores import Keys, open_ledger, scratch_in
 
 SCRATCH = "scratch"
-"""Folder beside a ledger for a command's temporary files; all of them are deleted."""
+"""Name of the directory next to a ledger that holds a command's temporary files. It is deleted
+afterwards.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A ledger on this machine: a data folder, or a backup."""
+    """The location of a local ledger: a data directory or a backup."""
 
     folder: Path
     genesis: Genesis
     backup: bool
     keys: Keys
-    """The keys that open it."""
+    """The keys that decrypt the ledger."""
     archive: Path | None = None
-    """The archive for its old blocks, if its configuration names one."""
+    """The archive directory for old blocks, if one is configured."""
 
 
 def keys_of(settings: NodeConfig) -> Keys:
-    """Return the keys that open the node's data folder; none for a plain one."""
+    """Return the keys that decrypt the node's data directory. The result is empty if the data is
+    not encrypted.
+    """
     return open_keys(settings.storage.sources, settings.source.parent)
 
 
 def keys_named(sources: Sequence[str]) -> Keys:
-    """Return the keys that the command line names; paths are relative to the present folder."""
+    """Load the keys given on the command line. Paths are relative to the current directory."""
     return open_keys(sources, Path())
 
 
 def place_of(
     target: Path | None, config: Path | None, genesis: Path | None, opens: Sequence[str] = ()
 ) -> Place:
-    """Return the ledger that the command line names. `opens` are keys of a backup. Raises `OperationalError`, which
-    says what is missing."""
+    """Locate the ledger given on the command line. `opens` lists key sources for a backup. Raise
+    `OperationalError` if something is missing.
+    """
     if (target is None) == (config is None):
-        raise OperationalError("name one ledger: a folder, or --config with a node's node.toml")
+        raise OperationalError(
+            "specify exactly one ledger: a directory, or --config with a node.toml"
+        )
     if target is not None and target.is_file():
         config = target
     if config is not None:
@@ -69,18 +78,16 @@ def place_of(
     if (folder / MANIFEST).is_file():
         return Place(folder, read_genesis(genesis or folder / GENESIS), True, keys_named(opens))
     if not (folder / "ledger").is_dir():
-        raise OperationalError(
-            f"{folder} holds neither a ledger nor a backup of one, nor an archive"
-        )
+        raise OperationalError(f"{folder} does not contain a ledger, a backup or an archive")
     if genesis is None:
         raise OperationalError(
-            f"--genesis is missing: what {folder} holds is judged by the network's genesis file"
+            f"--genesis is required: {folder} is verified against the network's genesis file"
         )
     return Place(folder, read_genesis(genesis), False, keys_named(opens))
 
 
 def read_genesis(path: Path) -> Genesis:
-    """Return the genesis document in a file. Raises `OperationalError` if there is none."""
+    """Read a genesis document from a file. Raise `OperationalError` if it is missing or invalid."""
     try:
         with path.open("rb") as file:
             return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
@@ -92,10 +99,10 @@ def read_genesis(path: Path) -> Genesis:
 
 @contextmanager
 def ledger_of(settings: NodeConfig, *, to_read: bool = False) -> Iterator[NodeStore]:
-    """Yield a stopped node's ledger. Raises `OperationalError` if the node runs, or if a repair, restore or join was
-    begun there and not finished.
+    """Open a stopped node's ledger. Raise `OperationalError` if the node is running, or if a
+    repair, restore or join is unfinished.
 
-    `to_read`: nothing will be written, so no right to write in the folder is needed.
+    With `to_read`, nothing is written, so the directory does not have to be writable.
     """
     if (sentence := unfinished(settings.data)) is not None:
         raise OperationalError(sentence)
@@ -112,8 +119,9 @@ def ledger_of(settings: NodeConfig, *, to_read: bool = False) -> Iterator[NodeSt
 
 @contextmanager
 def held_to_read(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
-    """Yield a data folder to read, and its lock, which keeps nodes out: `folder` itself, or a copy if this process
-    may not write there. Errors name `folder` in both cases."""
+    """Lock a data directory for reading, and yield its path and the lock. If the directory is not
+    writable, yield a copy instead. Error messages always refer to `folder`.
+    """
     try:
         held = hold(folder)
     except FolderNotWritable:
@@ -139,11 +147,11 @@ def held_to_read(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
 
 @contextmanager
 def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore]]]:
-    """Yield the ledger to read, and a function that opens an empty temporary database. Everything but the ledger is
-    deleted afterwards.
+    """Open a ledger for reading, and yield it with a function that creates an empty temporary
+    database. Temporary files are deleted on exit.
 
-    A backup is first unpacked into such a database, which checks its files' hashes; the backup itself is not written
-    to. Raises `OperationalError` if a node uses the folder.
+    A backup is first unpacked into a temporary database, which verifies its file hashes; the backup
+    itself is never modified. Raise `OperationalError` if a node is using the directory.
     """
     with ExitStack() as stack:
         if place.backup:
@@ -155,7 +163,7 @@ def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore
         else:
             folder, held = stack.enter_context(held_to_read(place.folder))
             scratch = folder / SCRATCH
-            shutil.rmtree(scratch, ignore_errors=True)  # left by a call that was killed
+            shutil.rmtree(scratch, ignore_errors=True)  # left over from a killed run
             stack.callback(shutil.rmtree, scratch, ignore_errors=True)
             store = open_ledger(folder, place.keys, held)
             stack.callback(store.close)
@@ -163,10 +171,11 @@ def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore
 
 
 def hold(folder: Path) -> FolderLock:
-    """Lock the folder, so that no node can use it, and return the lock. Raises `OperationalError` if there is no
-    folder or a node uses it, `FolderNotWritable` if this process may not write there."""
+    """Lock a data directory so that no node can use it, and return the lock. Raise
+    `OperationalError` if it is missing or in use, or `FolderNotWritable` if it is not writable.
+    """
     if not folder.is_dir():
-        raise OperationalError(f"there is no folder {folder}")
+        raise OperationalError(f"no such directory: {folder}")
     try:
         return FolderLock(folder)
     except FolderInUse:
@@ -175,13 +184,15 @@ def hold(folder: Path) -> FolderLock:
 
 def _runs(folder: Path) -> OperationalError:
     return OperationalError(
-        f"a process uses {folder}: the node runs. Stop it first; or let it make a backup, if it is a member's"
-        f" (`tallystick ledger backup` with --token), and look at that"
+        f"{folder} is in use: the node is running. Stop it first or, for a validator, create a "
+        "backup (`tallystick ledger backup` with --token) and use that"
     )
 
 
 def guard_record(settings: NodeConfig) -> bytes | None:
-    """Return the record of the guard beside the key; None if it never signed, and for an observer."""
+    """Return the double-sign guard's record, or None if the node has never signed or is an
+    observer.
+    """
     if settings.guard is None:
         return None
     guard = GuardFile(settings.guard)

@@ -1,4 +1,6 @@
-"""Runs `tallystick ledger prune`: moves old blocks into an archive, or back."""
+"""Implements `tallystick ledger prune`, which moves old blocks to an archive or restores them from
+it.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,8 +21,9 @@ from tallystick.node.upkeep.prune.putting_back import put_back
 def prune_ledger(
     config: Path, archive: Path, back: bool, opens: Sequence[str], as_json: bool
 ) -> None:
-    """Move blocks, and print how many. Exits with 1 if not all came back or a file is damaged; the messages name
-    each gap and each file."""
+    """Archive or restore blocks and print how many were moved. Exit with 1, listing each gap and
+    damaged file, if some blocks could not be restored.
+    """
     settings, display = settings_of(config, as_json), Display(as_json)
     try:
         kept = Archive(archive, (*keys_named(opens), *keys_of(settings)))
@@ -41,15 +44,15 @@ def prune_ledger(
     }
     if back:
         document["lacking"] = list(done.lacking)
-    moved = f"back from {archive}" if back else f"in {archive}"
-    why = "their payments' ids are reserved, or `keep_days` keeps them"
-    stays = "" if done.blocks or back else f"; none is old enough to leave: {why}"
+    moved = f"restored from {archive}" if back else f"archived in {archive}"
+    why = "their idempotency keys are still reserved, or they are within `keep_days`"
+    stays = "" if done.blocks or back else f"; no blocks are old enough to archive: {why}"
     say(
         as_json,
         document,
-        f"{settings.data}: {done.blocks:,} blocks are {moved} ({done.files:,} files)",
-        f"  the first block here is {done.first:,}{stays}",
-        *(f"  not back: {sentence}" for sentence in done.lacking),
+        f"{settings.data}: {done.blocks:,} blocks {moved} ({done.files:,} files)",
+        f"  the first local block is {done.first:,}{stays}",
+        *(f"  not restored: {sentence}" for sentence in done.lacking),
     )
     if done.lacking:
         raise typer.Exit(EXIT_FAILED)

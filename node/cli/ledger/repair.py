@@ -1,4 +1,4 @@
-"""Runs `tallystick ledger repair`, and prints its result."""
+"""Implements `tallystick ledger repair`."""
 
 import asyncio
 from collections.abc import Sequence
@@ -31,9 +31,11 @@ def repair_ledger(
     archive: Path | None = None,
     opens: Sequence[str] = (),
 ) -> None:
-    """Repair a node's ledger, and print what was done. Exits with 4 if certified blocks give another result here."""
+    """Repair a node's ledger and print the result. Exit with 4 if re-executing certified blocks
+    gives a different result.
+    """
     settings, display = settings_of(config, as_json), Display(as_json)
-    configure_logging(settings.name, "error")  # standard output is the command's own
+    configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
         hold(settings.data).release()
         node = Node(
@@ -58,16 +60,21 @@ def repair_ledger(
         fail(as_json, str(error))
     except InvariantError as error:
         display.finish()
-        typer.echo(f"error: {error}. No repair mends this: compare with another node", err=True)
+        typer.echo(
+            f"error: {error}. A repair cannot fix this; compare the ledger with another node's",
+            err=True,
+        )
         raise typer.Exit(EXIT_DIVERGED) from None
     display.finish()
     say(as_json, _repaired_document(done), *_repaired_lines(done, settings))
 
 
 def _archive_of(settings: NodeConfig, folder: Path | None, opens: Sequence[str]) -> Archive | None:
-    """Return the archive that the command line names, whose folder must exist, or the configured one."""
+    """Return the archive given on the command line, which must exist, or else the configured
+    one.
+    """
     if folder is not None and not folder.is_dir():
-        raise OperationalError(f"there is no folder {folder}")
+        raise OperationalError(f"no such directory: {folder}")
     folder = folder or settings.storage.archive
     return None if folder is None else Archive(folder, (*keys_named(opens), *keys_of(settings)))
 
@@ -114,32 +121,36 @@ def _repaired_document(done: Repaired) -> dict[str, object]:
 def _repaired_lines(done: Repaired, settings: NodeConfig) -> list[str]:
     without = (
         [
-            f"  {len(done.without):,} blocks from {done.without[0]:,} on are here without their transactions"
+            f"  {len(done.without):,} blocks starting at {done.without[0]:,} are stored without their transactions"
         ]
         if done.without
         else []
     )
     if not done.rebuilt:
-        more = "; --rebuild takes them from the archive and from members" if without else ""
+        more = (
+            "; use --rebuild to fetch them from the archive and from validators" if without else ""
+        )
         return [
-            f"{settings.data}: sound up to height {done.height:,}, nothing to repair",
+            f"{settings.data}: intact up to height {done.height:,}, nothing to repair",
             *(line + more for line in without),
         ]
     lines = [f"{len(done.findings):,} findings:", *told(done.findings)] if done.findings else []
     lines.append(
-        f"{settings.data}: made again up to height {done.height:,}, state root {done.state_root.hex()}"
+        f"{settings.data}: rebuilt up to height {done.height:,}, state root {done.state_root.hex()}"
     )
     if done.fetched:
-        lines.append(f"  {len(done.fetched):,} blocks came from peers, with their certificates")
+        lines.append(
+            f"  {len(done.fetched):,} blocks were fetched from peers, with their certificates"
+        )
     lines += [f"  {sentence}" for sentence in done.lost_batches]
-    lines += [f"{line}: neither this node's disks nor members have them" for line in without]
+    lines += [f"{line}: neither this node nor any validator has them" for line in without]
     if done.only_kept:
         lines.append(
-            f"  {len(done.only_kept):,} whole blocks from {done.only_kept[0]:,} on are in {done.kept} alone, below one that nobody has:"
-            f" keep it"
+            f"  {len(done.only_kept):,} complete blocks starting at {done.only_kept[0]:,} exist only in {done.kept}, below a block that no node has:"
+            " do not delete it"
         )
     elif done.kept is not None:
         lines.append(
-            f"  what stood there before is in {done.kept}; remove it when it is not needed"
+            f"  the previous ledger is in {done.kept}; delete it when you no longer need it"
         )
     return lines

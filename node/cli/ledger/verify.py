@@ -1,4 +1,4 @@
-"""Runs `tallystick ledger verify` on a ledger, a backup or an archive, and prints the findings."""
+"""Implements `tallystick ledger verify` for a ledger, a backup or an archive."""
 
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -22,9 +22,9 @@ DEPTHS = tuple(depth.name.lower() for depth in Depth)
 
 
 def depth_of(text: str, as_json: bool) -> Depth:
-    """Return the depth with this name; exits with 1 if there is none."""
+    """Parse a verification depth, or exit with 1 if it is unknown."""
     if text not in DEPTHS:
-        fail(as_json, f"--depth takes {', '.join(DEPTHS)}; got {text!r}")
+        fail(as_json, f"--depth must be one of {', '.join(DEPTHS)}; got {text!r}")
     return Depth[text.upper()]
 
 
@@ -36,7 +36,7 @@ def verify_ledger(
     opens: Sequence[str],
     as_json: bool,
 ) -> None:
-    """Verify a ledger, print what was found, and exit with the code for it."""
+    """Verify a ledger, print the findings, and exit with the corresponding code."""
     wanted, display = depth_of(depth, as_json), Display(as_json)
     archived: ArchiveReport | None = None
     try:
@@ -75,8 +75,9 @@ def verify_archive(
     display: Display,
     as_json: bool,
 ) -> NoReturn:
-    """Check a folder of archive files, print what was found, and exit with the code for it. `config` is that of the
-    node whose ledger follows on them."""
+    """Verify an archive directory, print the findings, and exit with the corresponding code.
+    `config` belongs to the node whose ledger continues the archive.
+    """
     with ExitStack() as stack:
         if config is not None:
             place = place_of(None, config, None)
@@ -90,7 +91,8 @@ def verify_archive(
             report = check_archive(archive, read_genesis(genesis), None, display)
         else:
             raise OperationalError(
-                f"{folder} holds an archive: name its node with --config, or the network's genesis file with --genesis"
+                f"{folder} is an archive; specify its node with --config, or the network's "
+                "genesis file with --genesis"
             )
     display.finish()
     say(as_json, _archive_document(folder, report), *_archive_lines(folder, report))
@@ -114,9 +116,9 @@ def _archive_document(folder: Path, report: ArchiveReport) -> dict[str, object]:
 
 def _archive_lines(folder: Path, report: ArchiveReport) -> list[str]:
     if report.first:
-        blocks = f"blocks {report.first:,} to {report.last:,} can be put back"
+        blocks = f"blocks {report.first:,} to {report.last:,} can be restored"
     else:
-        blocks = "no block can be put back"
+        blocks = "no blocks can be restored"
     lines = [f"{folder}: {report.files:,} archive files, {blocks}"]
     if not report.faults:
         return [*lines, "the archive is sound"]
@@ -149,14 +151,21 @@ def _report_lines(report: Report, folder: Path, seconds: float) -> list[str]:
     lines = [f"{head}, {seconds:.1f} s" + (f" ({pace})" if pace else "")]
     if report.whole_from > 1:
         lines.append(
-            f"transactions are here from height {report.whole_from:,} on: it was pruned, or joined from a snapshot"
+            f"transactions are available from height {report.whole_from:,}: the node was "
+            "pruned or joined from a snapshot"
         )
     if not count:
         return [*lines, "sound"]
     lines += [f"{count:,} findings:", *told(report.findings, report.left_out)]
     if report.exit_code == EXIT_DAMAGED:
-        return [*lines, "`tallystick ledger repair` makes the ledger again from certified blocks"]
+        return [
+            *lines,
+            "run `tallystick ledger repair` to rebuild the ledger from certified blocks",
+        ]
     return [
         *lines,
-        "certified blocks execute to something else here: do not repair, `tallystick ledger compare` with another node",
+        (
+            "re-executing certified blocks gives a different result: do not repair; run "
+            "`tallystick ledger compare` with another node"
+        ),
     ]

@@ -1,1 +1,1 @@
-"""The commands `tallystick people …`: what is known about somebody, and forgetting it."""
+"""The `tallystick people` commands, which show, export and erase a data subject's personal data."""

@@ -1,4 +1,6 @@
-"""The `tallystick people` commands, with which a data protection officer handles requests."""
+"""The `tallystick people` commands, with which a data protection officer handles data subject
+requests.
+"""
 
 import json
 import re
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 
 people_app = typer.Typer(
     no_args_is_help=True,
-    help="What is known about somebody: show it, hand it over, erase it.",
+    help="Show, export and erase the personal data stored about a person.",
 )
 
 Person = Annotated[
@@ -47,7 +49,7 @@ def _installed() -> None:
 
 @people_app.command("show")
 def show(person: Person, config: Config, as_json: Json = False) -> None:
-    """Show everything that is known about somebody, and from when on it may be erased."""
+    """Show all data stored about a person, and when it may be erased."""
     from tallystick.node.books.forgetting import known_about
     from tallystick.node.cli.people.showing import document_of, lines_of
     from tallystick.node.cli.record_kinds import KINDS
@@ -65,10 +67,12 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
 def export(
     person: Person,
     config: Config,
-    output: Annotated[Path, typer.Option("--output", "-o", help="The file to write.")],
+    output: Annotated[Path, typer.Option("--output", "-o", help="Output file.")],
     as_json: Json = False,
 ) -> None:
-    """Write everything that is known about somebody into a file to hand over to him, with all his payments (GDPR, articles 15 and 20)."""
+    """Export all data stored about a person, including their payments, to a file that you can give
+    them (GDPR articles 15 and 20).
+    """
     from tallystick.node.books.forgetting import known_about, payments_of
     from tallystick.node.cli.people.showing import document_of, payment_document
     from tallystick.node.cli.record_kinds import KINDS
@@ -86,7 +90,8 @@ def export(
         say(
             as_json,
             done,
-            f"{output}: {len(content):,} bytes. Only you may read it; delete it once he has it",
+            f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
+            "person has received it",
         )
 
     run_with_books(config, as_json, work)
@@ -98,36 +103,52 @@ def erase(
     config: Config,
     certificate: Annotated[
         Path | None,
-        typer.Option("--certificate", help="The certificate's file, which must be new."),
+        typer.Option(
+            "--certificate", help="Path for the erasure certificate. The file must not exist."
+        ),
     ] = None,
     request: Annotated[
         str,
-        typer.Option("--request", help="Your number of his request, for the certificate. No name."),
+        typer.Option(
+            "--request",
+            help="Your reference number for the request, recorded in the certificate. Do not include a "
+            "name.",
+        ),
     ] = "",
     hold: Annotated[
         str,
         typer.Option(
-            "--hold", metavar="REASON", help="Erase nothing, and keep him from being erased."
+            "--hold",
+            metavar="REASON",
+            help="Place a legal hold that prevents erasure, instead of erasing.",
         ),
     ] = "",
     free_hold: Annotated[
-        bool, typer.Option("--free-hold", help="End the legal hold. Erases nothing.")
+        bool, typer.Option("--free-hold", help="Lift the legal hold without erasing anything.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Erase somebody: destroy his keys, so that nothing about him opens again, in no backup of the books.
+    """Erase a person by destroying their keys, which makes their data unreadable in the books
+    database and all its backups.
 
-    The duty to keep is checked first. It ends with a signed certificate; `tallystick people certify` puts its hash on the ledger.
+    Retention obligations are checked first. The command writes a signed erasure certificate;
+    `tallystick people certify` records its hash on the ledger.
     """
     if bool(hold) + free_hold + (certificate is not None) != 1:
-        raise typer.BadParameter("say one of --certificate FILE, --hold REASON and --free-hold")
+        raise typer.BadParameter(
+            "specify exactly one of --certificate FILE, --hold REASON and --free-hold"
+        )
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         found = await _one(books, person)
         if certificate is None:
             books.keys.hold(found, hold, time.time_ns() // 1_000_000)
-            said = f"he may not be erased: {hold}" if hold else "no legal hold keeps him any more"
+            said = (
+                f"this person may not be erased: {hold}"
+                if hold
+                else "the legal hold has been lifted"
+            )
             say(as_json, {"legal_hold": hold or None}, said)
             return
         await _erase(books, settings, found, certificate, request, yes, as_json)
@@ -139,14 +160,16 @@ def erase(
 def separate(
     identifiers: Annotated[
         list[str],
-        typer.Argument(help="The IBANs, accounts or numbers that belong to the other person."),
+        typer.Argument(
+            help="The IBANs, accounts or account numbers that belong to the other person."
+        ),
     ],
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Split identifiers off a person to whom they were attributed by mistake.
+    """Detach identifiers that were attributed to a person by mistake.
 
-    Together they become a person of their own, with the records that name them.
+    The identifiers, and the records that refer to them, become a separate person.
     """
     from tallystick.node.books import separation
     from tallystick.node.cli.record_kinds import KINDS
@@ -159,7 +182,8 @@ def separate(
         leaving = [unique.intersection(marks_typed(each)) for each in identifiers]
         if not all(leaving):
             raise CommandError(
-                "BAD_FIELD", "name IBANs, ledger accounts or BIC/numbers of one person, not names"
+                "BAD_FIELD",
+                "specify IBANs, ledger accounts or BIC/numbers of one person; names cannot be used",
             )
         await separation.separate(books, KINDS, ids[0], set().union(*leaving))
         sides = min(unique.difference(*leaving)), min(leaving[0])
@@ -175,7 +199,7 @@ def repair(
     config: Config,
     certificates: Annotated[
         list[Path] | None,
-        typer.Option("--certificate", help="Also repeat the erasure of this certificate."),
+        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
     ] = None,
     discard_unreadable: Annotated[
         bool,
@@ -224,15 +248,17 @@ async def _erase(
     known = await forgetting.known_about(books, KINDS, person)
     now = datetime.now(UTC)
     if why_not := known.obstacles(settings.keep_years, now.date()):
-        raise CommandError("MAY_NOT_ERASE", *(f"he may not be erased: {each}" for each in why_not))
+        raise CommandError(
+            "MAY_NOT_ERASE", *(f"this person may not be erased: {each}" for each in why_not)
+        )
     _check_request(request, known.somebody.marks)
     signing = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     erased = Erased(settings.name, network, request, "", settings.keep_years, 0, {})
-    signed(erased, *signing)  # a key that cannot sign is found while there is somebody to certify
+    signed(erased, *signing)  # check the signing key before erasing anything
     if not yes:
         typer.echo("\n".join(lines_of(known, settings.keep_years, now.date())), err=True)
-        typer.confirm("Erase him for good?", abort=True, err=True)
+        typer.confirm("Permanently erase this person?", abort=True, err=True)
     incomplete = None
     try:
         keys, gone = await forgetting.erase(books, KINDS, known.somebody)
@@ -258,16 +284,19 @@ async def _erase(
         f"erased: {sum(gone.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
         f"the certificate is {file}; put its hash on the ledger: tallystick people certify {file}",
         *(
-            f"some records have this name without an account, and may be his: tallystick people show {shlex.quote(each)}"
+            "some records have this name but no account, and may belong to this person: "
+            f"tallystick people show {shlex.quote(each)}"
             for each in namesakes
         ),
-        "what this cannot reach:",
+        "not covered by this erasure:",
         *(f"  {each}" for each in OUTSIDE),
     )
 
 
 def _check_request(request: str, marks: Sequence[str]) -> None:
-    """`OperationalError` if the number of a request holds somebody's name or IBAN: the certificate is kept for good."""
+    """Raise `OperationalError` if the request reference contains the person's name or IBAN, because
+    the certificate is kept permanently.
+    """
     from tallystick.node.people.marks import NAME, folded
 
     said = folded(request)
@@ -278,12 +307,13 @@ def _check_request(request: str, marks: Sequence[str]) -> None:
         each in said.replace(" ", "") for each in ibans
     ):
         raise OperationalError(
-            "--request names him, and the certificate is kept for good: give the number of his request alone"
+            "--request contains the person's name or IBAN, and the certificate is kept "
+            "permanently; use only your reference number"
         )
 
 
 def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
-    """Return those of somebody's names by which somebody is known who has no other mark."""
+    """Return those of the person's names that also match a person known only by name."""
     from tallystick.node.people.marks import NAME
 
     return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
@@ -301,7 +331,8 @@ async def _one(books: "Books", text: str) -> "PersonId":
     if not found:
         raise CommandError(
             "NOT_FOUND",
-            f"nobody is known as {text!r}: type a name whole, or an IBAN, an account or BIC/number",
+            f"no person matches {text!r}; enter a full name, an IBAN, a ledger account or "
+            "BIC/number",
         )
     if len(found) > 1:
         marks = [books.keys.same(each)[1] for each in found]

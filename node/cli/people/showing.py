@@ -1,4 +1,4 @@
-"""What is known about somebody, as sentences and as one document."""
+"""Formats the data stored about a person as text or as a JSON document."""
 
 from collections.abc import Sequence
 from datetime import UTC, date, datetime
@@ -11,18 +11,23 @@ from tallystick.node.books.views import Line
 from tallystick.node.people.duty import kept_until
 
 OUTSIDE: Final = (
-    "the ledger keeps his payments: amounts between account numbers, which name nobody",
-    "files that people saved: statements, exports, printed pages",
-    "files in a hub's folders that the bank's own system has not taken away: in, out, received, booked",
-    "what other banks, his own devices and the receivers of webhooks have got",
-    "copies of the key database that are older than the erasure: delete them (docs/people.md says when)",
+    "payments on the ledger: amounts between account numbers, without names",
+    "files that users saved: statements, exports, printed pages",
+    (
+        "files in the gateway's directories that the bank's system has not collected: in, out, "
+        "received, booked"
+    ),
+    "data already sent to other banks, the person's own devices and webhook receivers",
+    "copies of the key database made before the erasure: delete them (docs/people.md says when)",
 )
-"""What no command of ours can reach."""
+"""The data that an erasure cannot reach."""
 SHOWN_MAX: Final = 20
 
 
 def document_of(known: Known, keep_years: int, today: date) -> dict[str, Any]:
-    """All of it, for programs and for himself."""
+    """Return all data about a person as a JSON document, for programs and for export to the
+    person.
+    """
     last_ms = known.last_ms()
     return {
         "marks": list(known.somebody.marks),
@@ -50,14 +55,14 @@ def document_of(known: Known, keep_years: int, today: date) -> dict[str, Any]:
 
 
 def lines_of(known: Known, keep_years: int, today: date) -> list[str]:
-    """The same for people, with the newest records of each kind."""
+    """Return the data about a person as lines of text, showing the newest records of each kind."""
     lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in known.somebody.marks)]
     for each in known.accounts:
         held = ", ".join(
             f"{money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"
             for balance in each.balances
         )
-        last = "never paid" if each.last is None else f"last payment {moment(each.last.time_ms)}"
+        last = "no payments" if each.last is None else f"last payment {moment(each.last.time_ms)}"
         lines.append(f"account {each.account.hex()}: {held or 'nothing'}, {last}")
     for kind, records in known.records.items():
         if records:
@@ -71,7 +76,7 @@ def lines_of(known: Known, keep_years: int, today: date) -> list[str]:
 
 
 def payment_document(line: Line) -> dict[str, Any]:
-    """A payment, for whoever was part of it."""
+    """Return one payment as a JSON document for a personal data export."""
     return {
         "when": moment(line.time_ms),
         "other": None if line.other is None else line.other.account.hex(),
@@ -84,9 +89,12 @@ def payment_document(line: Line) -> dict[str, Any]:
 
 
 def several(found: Sequence[Sequence[str]], text: str) -> str:
-    """What to say if several people are called so."""
+    """Return the error message for a search that matches several people."""
     each = "\n".join(f"  {', '.join(marks)}" for marks in found[:SHOWN_MAX])
-    return f"{len(found)} people may be meant by {text!r}. Name one by his IBAN or account, or as it stands here if he has only a name:\n{each}"
+    return (
+        f"{len(found)} people match {text!r}. Specify one by IBAN or account, or exactly as listed "
+        f"here if they have only a name:\n{each}"
+    )
 
 
 def moment(ms: int) -> str:

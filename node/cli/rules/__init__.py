@@ -1,1 +1,1 @@
-"""`tallystick rules replay`: the ledger's own history against other limits."""
+"""The `tallystick rules replay` command, which tests proposed AML limits against past payments."""

@@ -1,4 +1,6 @@
-"""The history that the books hold: every block since genesis, with what banks call their payments."""
+"""Reads the history for a rules replay from the books database, which has every block since genesis
+and the banks' payment references.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
@@ -15,7 +17,9 @@ from tallystick.node.cli.rules.histories import Named, PlayedHistory
 
 
 class BooksHistory(PlayedHistory):
-    """What the books hold: every block since genesis, and references."""
+    """Replay history backed by the books database: all blocks since genesis, with payment
+    references.
+    """
 
     first = 1
 

@@ -1,4 +1,6 @@
-"""Draws a replay as a picture: how many payments would have been refused, and how many let through, over time."""
+"""Draws a chart of a rules replay: the number of payments over time that would have been refused or
+allowed.
+"""
 
 from collections import Counter
 from datetime import UTC, datetime
@@ -16,20 +18,20 @@ if TYPE_CHECKING:
 WIDTH, HEIGHT = 1_200, 520
 LEFT, RIGHT, TOP, BOTTOM = 90, 30, 90, 60
 BARS: Final = 60
-"""At most; each stands for the same time."""
+"""Maximum number of bars. Each covers the same length of time."""
 
 INK, SOFT, LINE = "#1d2733", "#5b6673", "#d8dde3"
 COLOURS: Final = {Verdict.REFUSED: "#b3261e", Verdict.PASSES: "#1b7f4b"}
 NAMES: Final = {
     Verdict.REFUSED: "would have been refused",
-    Verdict.PASSES: "would have been let through",
+    Verdict.PASSES: "would have been allowed",
 }
 
-NEEDS: Final = f"a chart needs the library Pillow, which is not installed: {pip_install('charts')}"
+NEEDS: Final = f"--chart requires Pillow, which is not installed: {pip_install('charts')}"
 
 
 def draw(trial: Trial, file: Path) -> None:
-    """Write the chart as PNG. `OperationalError` if the drawing library is missing."""
+    """Write the chart as a PNG file. Raise `OperationalError` if Pillow is not installed."""
     try:
         from PIL import Image, ImageDraw, ImageFont
     except ModuleNotFoundError:
@@ -39,7 +41,7 @@ def draw(trial: Trial, file: Path) -> None:
     pen = ImageDraw.Draw(image)
     title, small = ImageFont.load_default(24), ImageFont.load_default(16)
     changed = sum(trial.number(verdict) for verdict in COLOURS)
-    pen.text((LEFT, 18), f"{changed:,} payments would have ended otherwise", INK, title)
+    pen.text((LEFT, 18), f"{changed:,} payments would have had a different outcome", INK, title)
     at = LEFT
     for verdict, colour in COLOURS.items():
         pen.rectangle((at, 58, at + 14, 72), colour)
@@ -57,7 +59,7 @@ def draw(trial: Trial, file: Path) -> None:
 
 
 def _bars(pen: "ImageDraw", trial: Trial) -> None:
-    """One bar for each stretch of time: refused below, let through above it."""
+    """Draw one stacked bar per time interval, with refused payments below allowed ones."""
     floor, most = HEIGHT - BOTTOM, max(_heights(trial).values(), default=1)
     pen.line((LEFT, floor, WIDTH - RIGHT, floor), LINE, 2)
     pen.line((LEFT, TOP, WIDTH - RIGHT, TOP), LINE, 1)

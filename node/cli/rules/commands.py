@@ -1,4 +1,6 @@
-"""`tallystick rules replay`: which payments of the past other limits would have refused or let through. It writes to no ledger."""
+"""The `tallystick rules replay` command, which shows the past payments that different limits would
+have refused or allowed. It never modifies a ledger.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -15,33 +17,41 @@ from tallystick.node.cli.output import fail, say, words_of
 T = TypeVar("T")
 
 SHOWN_MAX = 20
-"""Payments that are named to people; --json has up to a thousand."""
+"""Maximum number of payments listed in text output. `--json` lists up to 1,000."""
 
-BOOKS = "The books' books.toml: every block since genesis, and references."
-NODE = "A node's node.toml; the node stands still."
+BOOKS = "Path to books.toml, to replay all blocks since genesis with payment references."
+NODE = "Path to the node.toml of a stopped node."
 
-rules_app = typer.Typer(no_args_is_help=True, help="Try other limits on payments of the past.")
+rules_app = typer.Typer(
+    no_args_is_help=True, help="Test proposed AML limits against past payments."
+)
 
 
 @rules_app.callback()
 def _rules() -> None:
-    """Keeps `replay` a command of its own."""
+    """Do nothing. This callback makes Typer keep `replay` as a subcommand."""
 
 
 @rules_app.command("replay")
 def replay(
-    file: Annotated[Path, typer.Argument(help="The limits to try, as for `tallystick change`.")],
+    file: Annotated[
+        Path,
+        typer.Argument(help="File with the limits to test, in the format of `tallystick change`."),
+    ],
     from_height: Annotated[
-        int, typer.Option("--from", min=1, help="The first block whose payments are shown.")
+        int, typer.Option("--from", min=1, help="First block to report on.")
     ] = 1,
     books: Annotated[Path | None, typer.Option("--books", help=BOOKS)] = None,
     config: Annotated[Path | None, typer.Option("--config", help=NODE)] = None,
     chart: Annotated[
-        Path | None, typer.Option("--chart", help="Draw it over time into this PNG file.")
+        Path | None,
+        typer.Option("--chart", help="Write a chart of the results over time to this PNG file."),
     ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="One JSON document.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """Play the ledger's own payments against other limits: which would have been refused, which let through."""
+    """Replay past payments against different limits, and show which would have been refused or
+    allowed.
+    """
     from tallystick.node.cli.rules.chart import draw
     from tallystick.node.cli.rules.histories import PlayedHistory
     from tallystick.node.cli.rules.showing import document_of, lines_of
@@ -51,7 +61,7 @@ def replay(
         limits = _limits(file, history)
         if from_height > history.height:
             raise OperationalError(
-                f"there is no block {from_height}: the last one is {history.height}"
+                f"block {from_height} does not exist; the latest block is {history.height}"
             )
         trial = play(history, limits, max(from_height, history.first))
         if chart is not None:
@@ -62,7 +72,7 @@ def replay(
 
     try:
         if (books is None) == (config is None):
-            raise OperationalError("say where the payments are: --books books.toml, or --config node.toml of a node that stands still")  # fmt: skip
+            raise OperationalError("specify either --books books.toml, or --config with the node.toml of a stopped " "node")  # fmt: skip
         if chart is not None:
             check_writable(chart)
         document, lines = _in_books(books, work) if books is not None else _in_ledger(config, work)
@@ -71,12 +81,14 @@ def replay(
     except Refused as refused:
         fail(as_json, f"{file}: {refused.detail}")
     if chart is not None:
-        lines.append(f"the chart is in {chart}")
+        lines.append(f"chart written to {chart}")
     say(as_json, document, *lines)
 
 
 def _limits(file: Path, history: Any) -> Any:
-    """What the file wants as limits. Everything else in it is left alone: it refuses no payment by itself."""
+    """Return the limits in a change file. Other entries are ignored, because they do not refuse
+    payments by themselves.
+    """
     from tallystick.wallet.core.build import Terms
     from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries
     from tallystick.wallet.core.change_plan import Reading
@@ -86,7 +98,7 @@ def _limits(file: Path, history: Any) -> Any:
         entries = read_entries(opened.read(FILE_BYTES_MAX + 1))
     limits = [entry for entry in entries if entry.table == "limit"]
     if not limits:
-        raise OperationalError(f"{file} has no [[limit]] to try")
+        raise OperationalError(f"{file} contains no [[limit]] to test")
     now = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in now])
     return Reading(history.genesis, terms, limits).parts(Present(history.height, now)).limits

@@ -1,4 +1,6 @@
-"""Where a replay reads payments from: the books' database, or the ledger of a node that stands still. Neither is written to."""
+"""Read-only sources of past payments for a rules replay: the books database or a stopped node's
+ledger.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
@@ -11,32 +13,34 @@ from tallystick.node.books.block import Block
 from tallystick.node.core.ledger.ledger import Ledger
 
 Named = tuple[bytes, bytes]
-"""Account and id of a payment."""
+"""A payment's account and id."""
 
 
 class PlayedHistory(ABC):
-    """Certified blocks in their order, and what is known of the accounts in them."""
+    """Interface to the certified blocks and account tiers that a rules replay reads."""
 
     genesis: Genesis
     height: int
-    """Of the last block."""
+    """Height of the latest block."""
     first: int
-    """Of the first block that is there."""
+    """Height of the earliest available block."""
 
     @abstractmethod
     def limits(self) -> tuple[Limit, ...]:
-        """Return the limits that hold now."""
+        """Return the limits currently in force."""
 
     @abstractmethod
     def blocks(self, height: int) -> Iterator[Block]:
-        """Yield the blocks from this height on."""
+        """Yield blocks in order, starting at `height`."""
 
     @abstractmethod
     def tier(self, account: bytes) -> int:
-        """Return the tier that the account has now."""
+        """Return the account's current tier."""
 
     def references(self, payments: Iterable[Named]) -> Mapping[Named, str]:
-        """Return what the payers' banks call these payments, as far as that is known."""
+        """Return the references that the payers' banks recorded for these payments, where
+        available.
+        """
         del payments
         return {}
 
@@ -45,7 +49,7 @@ class PlayedHistory(ABC):
         return next(self.blocks(height)).header.time_ms
 
     def height_at(self, time_ms: int) -> int:
-        """Return the first height whose block is not older than this."""
+        """Return the height of the first block with a time at or after `time_ms`."""
         low, high = self.first, self.height
         while low < high:
             middle = (low + high) // 2
@@ -54,7 +58,9 @@ class PlayedHistory(ABC):
 
 
 class LedgerHistory(PlayedHistory):
-    """The ledger of a node that stands still, as far as it has not let old blocks go."""
+    """Replay history backed by a stopped node's ledger, limited to blocks that have not been
+    pruned.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self.genesis, self.height = ledger, ledger.genesis, ledger.height

@@ -1,4 +1,4 @@
-"""What a replay says: one document for programs, and the same as a table and sentences."""
+"""Formats the result of a rules replay as a JSON document or as a text table."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -19,7 +19,7 @@ SAID: Final = {Verdict.REFUSED: "refused", Verdict.PASSES: "let through"}
 def document_of(
     trial: Trial, limits: Sequence[NewLimit], genesis: Genesis, references: Mapping[Named, str]
 ) -> dict[str, Any]:
-    """Return all that a replay found, amounts as text."""
+    """Return the result of a replay as a JSON document, with amounts as strings."""
     terms, names = Terms.of(genesis), Names(genesis)
 
     def named(each: Difference) -> dict[str, Any]:
@@ -64,9 +64,12 @@ def document_of(
 
 
 def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
-    """Return the same for people, with as many payments by name."""
+    """Format a replay document as lines of text, listing up to `shown_max` payments."""
     lines = [
-        f"blocks {document['from']:,} to {document['to']:,}, {document['began']} to {document['ended']}, if these limits had held:"
+        (
+            f"blocks {document['from']:,} to {document['to']:,}, {document['began']} to "
+            f"{document['ended']}, replayed with these limits:"
+        )
     ]
     lines += [f"  {limit}" for limit in document["limits"]]
     rows = [("asset", "tier", "payments", "would be refused", "", "would be let through", "")]
@@ -88,14 +91,16 @@ def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
         lines += ["", *_aligned([_named_row(each) for each in payments])]
     left_out = document["refused"] + document["let_through"] - len(payments)
     if left_out > 0:
-        lines.append(f"… and {left_out:,} more; --json names up to 1,000")
+        lines.append(f"… and {left_out:,} more; --json lists up to 1,000")
     if document["let_through"]:
-        lines.append("What limits let through may still have lacked money.")
+        lines.append(
+            "Payments that these limits let through might still have failed for insufficient funds."
+        )
     return lines
 
 
 def _named_row(each: Mapping[str, Any]) -> tuple[str, ...]:
-    """One payment; it is called by its reference where the books know one."""
+    """Return the table row for one payment, identified by its reference if one is known."""
     why = f"{each['would_be']}{': ' + each['reason'] if each['reason'] else ''}"
     called = each["reference"] or each["id"]
     return each["time"], each["amount"], f"{each['payer']} to {each['payee']}", called, why

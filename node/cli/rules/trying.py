@@ -1,4 +1,6 @@
-"""Plays a history against other limits and adds up what they would have changed."""
+"""Replays past payments against different limits and totals the outcomes that would have
+changed.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -17,12 +19,12 @@ from tallystick.node.books.writing.decoded import TRANSFER, pairs_of
 from tallystick.node.cli.rules.histories import PlayedHistory
 
 NAMED_MAX: Final = 1_000
-"""Payments that are kept by name; all are counted."""
+"""Maximum number of changed payments that are listed individually. All are counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One payment that would have ended otherwise."""
+    """A payment that would have had a different outcome under the tested limits."""
 
     height: int
     time_ms: int
@@ -33,12 +35,12 @@ class Difference:
     amount_minor: int
     verdict: Verdict
     reason: RejectReason | None
-    """Why it would have been refused."""
+    """Why the payment would have been refused."""
 
 
 @dataclass(slots=True)
 class Totals:
-    """Payments in one asset by accounts of one tier."""
+    """Replay totals for one asset and tier."""
 
     payments: int = 0
     refused: int = 0
@@ -49,35 +51,36 @@ class Totals:
 
 @dataclass(slots=True)
 class Trial:
-    """What came of a replay."""
+    """The result of a rules replay."""
 
     first: int
     last: int
     began_ms: int = 0
     ended_ms: int = 0
     totals: dict[tuple[str, int], Totals] = field(default_factory=dict)
-    """By asset and tier, of those whose limits were tried."""
+    """Totals for each asset and tier whose limits were tested."""
     differences: list[Difference] = field(default_factory=list)
-    """The first `NAMED_MAX`."""
+    """The first `NAMED_MAX` payments with a different outcome."""
     minutes: dict[Verdict, Counter[int]] = field(
         default_factory=lambda: {each: Counter() for each in Verdict}
     )
-    """How many payments each verdict was about, by minute of block time."""
+    """Number of payments for each verdict, by minute of block time."""
 
     def number(self, verdict: Verdict) -> int:
-        """Return how many payments would have ended so."""
+        """Return the number of payments with this verdict."""
         return sum(self.minutes[verdict].values())
 
 
 def replay(history: PlayedHistory, limits: Sequence[NewLimit], first: int) -> Trial:
-    """Play the payments from block `first` on against these limits in the place of those that hold now.
+    """Replay the payments from block `first` onwards, with `limits` replacing the current ones.
 
-    What was sent in the 25 hours before counts into the sums, so those payments are played, too, and not shown.
+    Payments from the preceding 25 hours count towards the rolling totals, so they are replayed too
+    but not reported.
     """
     if any(limit.rule == R28 for limit in limits):
         raise Refused(
             RejectReason.BAD_FIELD,
-            "a replay knows no fraud scores: leave fraud_score out of the file",
+            "a replay cannot evaluate fraud scores; remove fraud_score from the file",
         )
     rules = rules_of(_with(latest(history.limits()), limits).values())
     tried = {(limit.asset, limit.tier) for limit in limits}

@@ -1,1 +1,3 @@
-"""The commands `tallystick node …` and `tallystick observer …`, and those that ask a running node."""
+"""The `tallystick node` and `tallystick observer` commands, and the commands that query a running
+node.
+"""

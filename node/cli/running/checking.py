@@ -1,8 +1,9 @@
-"""`tallystick node check`: finds whatever would stop the next start, while the running node goes on.
+"""Implements `tallystick node check`, which finds problems that would prevent the next start
+without disturbing a running node.
 
-Decided here: what is checked, and in which order it is reported. A stopped node is put together as at a start, on a
-copy of its ledger, so that nothing of it is written. Not here: what each file must contain (`node.preflight`,
-`node.compose`).
+A stopped node is assembled as at startup, but on a copy of its ledger, so that nothing is modified.
+This module chooses the checks and their order. The checks themselves are in `node.preflight` and
+`node.compose`.
 """
 
 import asyncio
@@ -45,23 +46,26 @@ from tallystick.node.upkeep.aside import unfinished
 
 @dataclass(slots=True)
 class Found:
-    """The faults found, one sentence each."""
+    """The problems that `node check` found, as one message each."""
 
     stops: list[str] = field(default_factory=list)
-    """Faults that would make the start fail."""
+    """Problems that would prevent the node from starting."""
     links: list[str] = field(default_factory=list)
-    """Faults that would only keep one peer from being connected."""
+    """Problems that would only prevent a connection to one peer."""
     expires: list[str] = field(default_factory=list)
-    """What expires within 90 days, or has. It stops no start."""
+    """Items that have expired or will expire within 90 days. They do not prevent a start."""
     issuers: list[str] = field(default_factory=list)
-    """Why token issuers cannot be asked for their keys now. It stops no start."""
+    """Errors from fetching identity providers' keys. They do not prevent a start."""
     is_running: bool = False
-    """True if the data folder is in use; the ledger and the addresses were then not checked."""
+    """True if the data directory is in use, in which case the ledger and addresses were not
+    checked.
+    """
 
 
 def look(settings: NodeConfig) -> Found:
-    """Check everything that can be checked, and return the faults. Each check is separate, so that one fault does
-    not hide the next."""
+    """Run all applicable checks on a node and return the problems found. The checks are
+    independent, so that one failure does not hide another.
+    """
     found = Found()
     found.links = [why for peer in peers_of(settings) if (why := pin_fault(peer)) is not None]
     found.links += _other_keys(settings)
@@ -93,20 +97,23 @@ def look(settings: NodeConfig) -> Found:
 
 
 def _other_keys(settings: NodeConfig) -> Iterator[str]:
-    """Yield a sentence for each peer whose pinned key is not the one in genesis. A member keeps its key as long as
-    it has its id, so this holds in every epoch."""
+    """Yield a message for each peer whose pinned key differs from the genesis document. A
+    validator's key never changes for a given id, so this check is valid in every epoch.
+    """
     try:
         listed = {int(member.id): member.tls_key_hash for member in genesis_of(settings).members}
     except OperationalError:
-        return  # reported with the files
+        return  # reported by the file checks
     for peer in settings.peers:
         pinned = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
         if listed.get(peer.id, pinned) != pinned:
-            yield f"the pinned key of peer {peer.id} ({peer.name}) is not the one that genesis lists"
+            yield f"the pinned key of peer {peer.id} ({peer.name}) differs from the genesis document"
 
 
 def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
-    """Yield one check for each thing that a start reads; a check raises if something is wrong."""
+    """Yield a check function for each file that the node needs at startup. Each raises an exception
+    on failure.
+    """
     yield lambda: _id(settings)
     yield lambda: certified_key(settings.tls_certificate)
     yield lambda: dialing_context(Identity(settings.tls_key, settings.tls_certificate), ())
@@ -125,18 +132,18 @@ def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
 
 
 def _id(settings: NodeConfig) -> None:
-    """Check genesis, and the node's id in it. Observers do not stand there."""
+    """Check the genesis document and, for a validator, the node's id in it."""
     genesis = genesis_of(settings)
     if settings.role == "member":
         check_id(settings, genesis)
 
 
 async def _silent_issuers(settings: NodeConfig) -> list[str]:
-    """Ask every issuer of the list for its keys, and return what was wrong."""
+    """Fetch each configured identity provider's keys, and return the errors."""
     try:
         entries = () if settings.issuers is None else load_issuers(settings.issuers)
     except (OSError, ValueError):
-        return []  # reported with the files
+        return []  # reported by the file checks
 
     async def ask(entry: IssuerEntry) -> str:
         try:
@@ -170,12 +177,13 @@ def _keyring(settings: NodeConfig) -> None:
         head = head_of(settings.data)
         if all(key.id != head.key for key in keys):
             raise OperationalError(
-                f"the data in {settings.data} is sealed under the key with the id {head.key}, and [storage] names another"
+                f"the data in {settings.data} is encrypted with key id {head.key}, but "
+                "[storage] specifies a different key"
             )
 
 
 def _compose(settings: NodeConfig) -> None:
-    """Put the node together as a start does, and stop it again."""
+    """Assemble the node as at startup, then shut it down."""
     made = compose_node(settings) if settings.role == "member" else compose_observer(settings)
 
     async def take_apart() -> None:

@@ -1,5 +1,6 @@
-"""The commands `tallystick node` run, check, status, hand-over, prepare-spare and make-keys, and `tallystick
-observer run`."""
+"""The `tallystick node` commands run, check, status, hand-over, prepare-spare and make-keys, and
+`tallystick observer run`.
+"""
 
 import json
 import os
@@ -19,21 +20,24 @@ from tallystick.node.config import NodeConfig
 if TYPE_CHECKING:
     from tallystick.node.compose import Composed
 
-node_app = typer.Typer(no_args_is_help=True, help="Run a member's node, and ask how it is.")
+node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
 observer_app = typer.Typer(no_args_is_help=True)
 
 Join = Annotated[
     bool,
     typer.Option(
         "--join",
-        help="Without a ledger, first take the members' snapshot instead of executing every block.",
+        help="If there is no ledger, start from the validators' snapshot instead of executing "
+        "every block.",
     ),
 ]
 
 
 @node_app.command("run")
 def run(config: Config, join: Join = False, as_json: Json = False) -> None:
-    """Run a member until SIGTERM. Logs are JSON lines on standard error; exit code 70 after a halt."""
+    """Run a validator until SIGTERM. Logs JSON lines to standard error. Exits with 70 if the node
+    halts.
+    """
     from tallystick.node.compose import compose_node
 
     _run(compose_node, config, join, as_json)
@@ -41,9 +45,11 @@ def run(config: Config, join: Join = False, as_json: Json = False) -> None:
 
 @node_app.command("check")
 def check(config: Config, as_json: Json = False) -> None:
-    """Say what would stop the next start: settings, files, keys, peers' certificates, rights, addresses, the ledger.
+    """Check for problems that would prevent the next start: settings, files, keys, peer
+    certificates, permissions, addresses and the ledger.
 
-    For members and observers. The node may run, and nothing is changed. Exit code 1 if anything is wrong, be it only with a peer.
+    Works for validators and observers, running or stopped, and changes nothing. Exits with 1 if
+    there is any problem, even one that affects only a peer.
     """
     from tallystick.node.cli.running.checking import look
     from tallystick.node.runtime.telemetry import configure_logging
@@ -59,12 +65,12 @@ def check(config: Config, as_json: Json = False) -> None:
         "running": found.is_running,
     }
     lines = [f"error: {sentence}" for sentence in found.stops]
-    lines += [f"this peer alone would not be connected: {sentence}" for sentence in found.links]
+    lines += [f"cannot connect to this peer: {sentence}" for sentence in found.links]
     if not lines:
-        rest = "; it runs, so its ledger and its addresses are looked at when it starts"
-        lines = [f"{settings.name}: nothing is wrong{rest if found.is_running else ''}"]
-    lines += [f"soon: {sentence}" for sentence in found.expires]
-    lines += [f"this token issuer cannot be asked now: {sentence}" for sentence in found.issuers]
+        rest = "; the node is running, so its ledger and addresses were not checked"
+        lines = [f"{settings.name}: no problems found{rest if found.is_running else ''}"]
+    lines += [f"warning: {sentence}" for sentence in found.expires]
+    lines += [f"identity provider unavailable: {sentence}" for sentence in found.issuers]
     say(as_json, document, *lines)
     raise typer.Exit(1 if found.stops or found.links else 0)
 
@@ -73,17 +79,22 @@ def check(config: Config, as_json: Json = False) -> None:
 def prepare_spare(
     config: Config,
     spare: Annotated[
-        int, typer.Option("--spare", help="The spare id, approved in genesis or by a change.")
+        int,
+        typer.Option(
+            "--spare", help="The spare id, approved in the genesis document or by a later change."
+        ),
     ],
-    folder: Annotated[Path, typer.Option("--folder", help="New, beside the old node's.")],
-    peer_port: Annotated[int, typer.Option(help="0: the old node's.")] = 0,
-    api_port: Annotated[int, typer.Option(help="0: the old node's.")] = 0,
+    folder: Annotated[Path, typer.Option("--folder", help="New directory next to the old node's.")],
+    peer_port: Annotated[int, typer.Option(help="Peer port (0: same as the old node).")] = 0,
+    api_port: Annotated[int, typer.Option(help="API port (0: same as the old node).")] = 0,
     as_json: Json = False,
 ) -> None:
-    """Make fresh keys and a folder for the node that takes this one's place. Shows what to sign and what to tell the others."""
+    """Create keys and a directory for a node that will replace this validator. Prints the
+    activation command and the settings for the other nodes.
+    """
     from tallystick.node.cli.founding.spare import prepare_spare as prepare
 
-    settings = settings_of(config, as_json, files=False)  # its disk may be lost, with its keys
+    settings = settings_of(config, as_json, files=False)  # its disk and keys may be lost
     try:
         made = prepare(settings, spare, folder, peer_port, api_port)
     except (OSError, OperationalError) as error:
@@ -97,15 +108,15 @@ def prepare_spare(
         "missing": list(made.missing),
     }
     sentences = (
-        f"{made.folder} is ready. When every other node has added the table below and the new node follows, sign:\n"
+        f"{made.folder} is ready. Once every other node has added the table below and the new node has caught up, run:\n"
         f"  tallystick members activate-spare --as {settings.name} --member {settings.id} --spare {spare} "
         f"--vote-key {made.keys.vote_key.hex()} --tls-key-hash {made.keys.tls_key_hash.hex()} "
         f"--checkpoint-key {made.keys.checkpoint_text}\n"
-        "Give clients the same tls_key_hash, in network.json, when it is activated.\n"
-        f"Every other node adds, with its own path to the certificate:\n{made.peer}"
+        "After activation, update tls_key_hash in the clients' network.json.\n"
+        f"Every other node must add this table, adjusting the certificate path:\n{made.peer}"
     )
     lacks = [
-        f"Before it can start, put back from another node or a copy: {each}"
+        f"Before starting it, restore this from another node or a backup: {each}"
         for each in made.missing
     ]
     say(as_json, document, sentences, *lacks)
@@ -113,11 +124,16 @@ def prepare_spare(
 
 @node_app.command("make-keys")
 def make_keys(
-    folder: Annotated[Path, typer.Option("--folder", help="The new node's; it has no keys yet.")],
-    name: Annotated[str, typer.Option("--name", help="The member's, as it will be listed.")],
+    folder: Annotated[
+        Path,
+        typer.Option("--folder", help="The new node's directory, which must not contain keys yet."),
+    ],
+    name: Annotated[str, typer.Option("--name", help="The validator's name.")],
     as_json: Json = False,
 ) -> None:
-    """Make the keys of a bank's first node, before the governor lets it join. Shows what the governor and the others need."""
+    """Generate the keys for a bank's first validator. Prints what the governor and the other banks
+    need in order to admit it.
+    """
     from tallystick.node.cli.founding.member_keys import make_member_keys
     from tallystick.node.storage.key_sources import make_key_file
 
@@ -132,21 +148,21 @@ def make_keys(
         "joining": made.text,
     }
     sentences = (
-        f"{folder / 'keys'} is ready. The governor lets the member join with its id, its participant's number and these:\n"
+        f"{folder / 'keys'} is ready. To admit the validator, the governor fills in its id and participant number and runs:\n"
         f"  tallystick members change --joining ID:{name}:PARTICIPANT:{made.text}\n"
-        f"Every other node lists it among its peers before that, with tls_key_hash {made.tls_key_hash.hex()}"
+        f"Before that, every other node must add it as a peer with tls_key_hash {made.tls_key_hash.hex()}"
     )
     say(as_json, document, sentences)
 
 
 @observer_app.callback()
 def _observers() -> None:
-    """Run an observer: it reads and checks everything."""
+    """Run an observer: a read-only node that verifies every block."""
 
 
 @observer_app.command("run")
 def run_observer(config: Config, join: Join = False, as_json: Json = False) -> None:
-    """Run an observer until SIGTERM. Exit code 70 if it halted or found a divergence."""
+    """Run an observer until SIGTERM. Exits with 70 if it halts or detects a divergence."""
     from tallystick.node.compose import compose_observer
 
     _run(compose_observer, config, join, as_json)
@@ -170,7 +186,7 @@ def _run(
         return compose(settings)
 
     address = f"https://{bracketed(settings.api_host)}:{settings.api_port}"
-    output = LogOutput(partial(os.write, 1))  # the node runs on even if nobody reads it
+    output = LogOutput(partial(os.write, 1))  # an unread stdout must not block the node
 
     def ready() -> None:
         document = {"node": settings.name, "api": address}
@@ -192,7 +208,7 @@ def _run(
 
 
 def bracketed(host: str) -> str:
-    """Return the host as it is written in a URL."""
+    """Format a host for use in a URL, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
 
 
@@ -200,12 +216,14 @@ def bracketed(host: str) -> str:
 def status(
     config: Config,
     token: Annotated[
-        Path | None, typer.Option(help="A token file; with it, height and view are shown too.")
+        Path | None,
+        typer.Option(help="File with an access token, to also show the height and view."),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Ask the running node whether it is ready, and why not. Exit code 1 if it is not."""
-    settings = settings_of(config, as_json, files=False)  # the caller may have no right to its keys
+    """Show whether the running node is ready and, if not, why. Exits with 1 if it is not ready."""
+    # the caller may not be able to read the keys
+    settings = settings_of(config, as_json, files=False)
     bearer = None if token is None else token_in(token, as_json)
     try:
         readiness = ask_node(settings, "/readyz", None)
@@ -214,7 +232,8 @@ def status(
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
             as_json,
-            f"no answer from {settings.name} at {address}: {error}. Is it running? If it halted, `tallystick why-stalled` says why",
+            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
+            "halted, `tallystick why-stalled` shows why",
         )
     if full is not None and "height" not in full:
         refused(settings, full, as_json)
@@ -233,12 +252,17 @@ def status(
 @node_app.command("hand-over")
 def hand_over(
     config: Config,
-    token: Annotated[Path, typer.Option(help="A token file with the scope operate.")],
-    to: Annotated[int | None, typer.Option(help="The number of the member to lead.")] = None,
+    token: Annotated[Path, typer.Option(help="File with a token that has the operate scope.")],
+    to: Annotated[
+        int | None, typer.Option(help="Id of the validator that should become leader.")
+    ] = None,
     as_json: Json = False,
 ) -> None:
-    """Let another member lead, before this machine is worked on. Exit code 0: this node does not lead now; 1: it leads on, or does not answer."""
-    settings = settings_of(config, as_json, files=False)  # the caller may have no right to its keys
+    """Transfer leadership to another validator before maintenance. Exits with 0 if this node is not
+    the leader afterwards, or 1 if it still is or does not respond.
+    """
+    # the caller may not be able to read the keys
+    settings = settings_of(config, as_json, files=False)
     path = "/v1/operations/hand-over" + ("" if to is None else f"?to={to}")
     bearer = token_in(token, as_json)
     try:
@@ -250,16 +274,24 @@ def hand_over(
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
             as_json,
-            f"no answer from {settings.name} at {address}: {error}. Is it running? If it halted, `tallystick why-stalled` says why",
+            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
+            "halted, `tallystick why-stalled` shows why",
         )
     if found.get("code") == "NOT_LEADER":
         document = {"handed_over": False, "leader": leader}
-        who = "another member" if leader is None else f"member {leader}"
-        say(as_json, document, f"{settings.name} does not lead, {who} does: nothing is to be done")
+        who = "another validator" if leader is None else f"validator {leader}"
+        say(as_json, document, f"{settings.name} is not the leader ({who} is); nothing to do")
         return
     if "handed_over" not in found:
         refused(settings, found, as_json)
     if not found["handed_over"]:
-        fail(as_json, f"no other member took over in time; member {found['leader']} leads")
+        fail(
+            as_json,
+            f"no other validator took over in time; validator {found['leader']} is the leader",
+        )
     leader, view = found["leader"], found["view"]
-    say(as_json, found, f"{settings.name} handed over: member {leader} leads, in view {view}")
+    say(
+        as_json,
+        found,
+        f"{settings.name} handed over: validator {leader} is the leader in view {view}",
+    )

@@ -1,5 +1,6 @@
-"""Implements the option `--join` of `node run` and `observer run`: before the node starts, makes its ledger from the
-members' snapshot if it has none."""
+"""Implements `--join` for `node run` and `observer run`: builds the ledger from the validators'
+snapshot before the first start.
+"""
 
 import asyncio
 
@@ -17,8 +18,9 @@ from tallystick.node.upkeep.prune.archive import Archive
 
 
 def join_first(settings: NodeConfig, as_json: bool) -> None:
-    """Join from a snapshot, and print the result. Does nothing if there is a ledger already, so that the option may
-    stay on a unit's command line."""
+    """Join the network from a snapshot and print the result. Do nothing if a ledger already exists,
+    so that `--join` can stay in a systemd unit.
+    """
     display = Display(as_json)
     try:
         settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,4 +1,6 @@
-"""The commands `tallystick node rekey` and `tallystick node seal`, which change the keys of a data folder."""
+"""The `tallystick node seal` and `tallystick node rekey` commands, which encrypt a data directory
+and rotate its keys.
+"""
 
 import os
 import time
@@ -14,23 +16,28 @@ from tallystick.node.cli.running.commands import node_app
 from tallystick.node.config import NodeConfig
 
 ANSWER_SECONDS_MAX = 30.0
-"""How long a running node may take to change to the new key: it writes two small files, synced."""
+"""Timeout for a running node to switch to the new key, which takes two small synced writes."""
 ASK_AGAIN_SECONDS = 3.0
 REWRITING_SECONDS_MAX = 7 * 86_400.0
-"""How long `--wait` waits for a running node at most."""
+"""Maximum time that `--wait` waits for a running node."""
 _POLL_SECONDS = 0.1
 
 Wait = Annotated[
-    bool, typer.Option("--wait", help="Return only when every row is sealed under new data keys.")
+    bool,
+    typer.Option(
+        "--wait", help="Wait until every row has been re-encrypted with the new data keys."
+    ),
 ]
 
 
 @node_app.command("rekey")
 def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
-    """Change to the key that [storage] new_key names; without one, keep the key and change only the data keys.
+    """Rotate the storage key to the `new_key` set in node.toml. If none is set, rotate only the
+    data keys.
 
-    From then on only that key opens the data. Rows are sealed again under new data keys, a few with each block while
-    the node runs, all of them with --wait. The node may run or not; a crash at any moment loses nothing.
+    Afterwards only the new key can decrypt the data. Rows are re-encrypted with new data keys
+    gradually, a few per block, or all of them with --wait. The node can be running or stopped, and
+    a crash at any point loses no data.
     """
     from tallystick.node.storage.folder_lock import FolderInUse
     from tallystick.node.storage.key_sources import open_keys
@@ -40,7 +47,9 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     try:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys or not is_sealed(settings.data):
-            fail(as_json, f"the data in {settings.data} is not sealed: see `tallystick node seal`")
+            fail(
+                as_json, f"the data in {settings.data} is not encrypted; see `tallystick node seal`"
+            )
         try:
             _rekey_stopped_node(settings, wait, as_json)
             running = False
@@ -51,11 +60,16 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     except OperationalError as error:
         fail(as_json, str(error))
     document = {"key": head.key, "rewriting": head.rewriting, "running": running}
-    rest = "follow, a few with each block" if head.rewriting else "are under new data keys"
+    rest = (
+        "are being re-encrypted, a few per block"
+        if head.rewriting
+        else "are encrypted with new data keys"
+    )
     say(
         as_json,
         document,
-        f"{settings.name}: the data is opened by {keys[-1].source} (id {head.key}) and by no other key.",
+        f"{settings.name}: the data can now be decrypted only with {keys[-1].source} (id "
+        f"{head.key}).",
         f"  rows {rest}",
     )
 
@@ -77,7 +91,9 @@ def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None
 
 
 def _ask_running_node(folder: Path, holder: int, wanted: str, wait: bool, as_json: bool) -> None:
-    """Ask the node that uses the folder to change its key, and wait until its keyring shows that it has."""
+    """Signal the node that is using `folder` to rotate its key, and wait until its keyring shows
+    the change.
+    """
     from tallystick.node.storage.keyring import head_of
     from tallystick.node.storage.rekeying import SIGNAL
 
@@ -85,14 +101,14 @@ def _ask_running_node(folder: Path, holder: int, wanted: str, wait: bool, as_jso
     ends, ask_again = time.monotonic() + ANSWER_SECONDS_MAX, 0.0
     while (head := head_of(folder)).sequence == before or head.key != wanted:
         if time.monotonic() > ends:
-            fail(as_json, f"process {holder} has not gone over to the key {wanted}: read its log")
+            fail(as_json, f"process {holder} did not switch to key {wanted}; check its log")
         if time.monotonic() > ask_again:  # a node that is just starting ignores the signal
             try:
                 os.kill(holder, SIGNAL)
             except (ProcessLookupError, PermissionError) as error:
                 fail(
                     as_json,
-                    f"process {holder} has {folder} and cannot be asked: {error.strerror}",
+                    f"process {holder} is using {folder} and cannot be signalled: {error.strerror}",
                 )
             ask_again = time.monotonic() + ASK_AGAIN_SECONDS
         time.sleep(_POLL_SECONDS)
@@ -103,9 +119,10 @@ def _ask_running_node(folder: Path, holder: int, wanted: str, wait: bool, as_jso
 
 @node_app.command("seal")
 def seal(config: Config, as_json: Json = False) -> None:
-    """Seal the data of a stopped node, until now in clear, with the key that [storage] names.
+    """Encrypt a stopped node's plaintext data with the storage key set in node.toml.
 
-    The plain files are deleted, not wiped: treat the disk as one that may still hold them.
+    The plaintext files are deleted but not securely wiped, so assume that the disk still contains
+    them.
     """
     from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.opening import seal_plain
@@ -114,14 +131,14 @@ def seal(config: Config, as_json: Json = False) -> None:
     try:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys:
-            fail(as_json, f"{config} names no key: set key in [storage]")
+            fail(as_json, f"{config} has no storage key; set `key` in [storage]")
         rows = seal_plain(settings.data, keys[0], lambda rows: _progress(as_json, rows))
     except (OperationalError, OSError) as error:
         fail(as_json, str(error))
     say(
         as_json,
         {"key": keys[0].id, "rows": rows},
-        f"{settings.name}: {rows} rows are sealed; {keys[0].source} (id {keys[0].id}) opens them.",
+        f"{settings.name}: encrypted {rows} rows with {keys[0].source} (id {keys[0].id}).",
     )
 
 

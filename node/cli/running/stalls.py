@@ -1,5 +1,6 @@
-"""The commands `tallystick why-stalled` and `tallystick evidence list`. If the node does not answer, they show its
-last diagnosis."""
+"""The `tallystick why-stalled` and `tallystick evidence list` commands. If the node does not
+respond, they show its last halt diagnosis.
+"""
 
 import json
 from datetime import UTC, datetime
@@ -17,16 +18,17 @@ from tallystick.node.cli.output import fail, say, words_of
 from tallystick.node.config import NodeConfig
 
 DIAGNOSIS_BYTES_MAX = 16 * 1024 * 1024
-"""Larger diagnoses are not read: one holds only a few hundred steps."""
+"""Maximum size of a diagnosis file that is read. A real one contains only a few hundred steps."""
 
 
 def why_stalled(
     config: Config,
-    token: Annotated[Path, typer.Option(help="A token file with the scope read:all.")],
+    token: Annotated[Path, typer.Option(help="File with a token that has the read:all scope.")],
     as_json: Json = False,
 ) -> None:
-    """Show who is awaited, since when, and what would let the node go on. Exit code 1 if it is stalled, halted or
-    silent."""
+    """Show which validators the node is waiting for, since when, and what would unblock it. Exits
+    with 1 if the node is stalled, halted or not responding.
+    """
     settings = settings_of(config, as_json)
     bearer = token_in(token, as_json)
     try:
@@ -41,15 +43,16 @@ def why_stalled(
 
 def list_evidence(
     config: Config,
-    token: Annotated[Path, typer.Option(help="A token file with the scope read:all.")],
+    token: Annotated[Path, typer.Option(help="File with a token that has the read:all scope.")],
     out: Annotated[
-        Path | None, typer.Option(help="A folder in which each record becomes a file.")
+        Path | None, typer.Option(help="Write each piece of evidence to a file in this directory.")
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """List the members against which this node holds evidence. `tallystick evidence verify` proves what it shows.
+    """List the validators against which this node has evidence of misbehaviour. Verify it with
+    `tallystick evidence verify`.
 
-    Exit codes: 0 the node answered, with or without evidence; 1 it did not, or in an unknown form.
+    Exit codes: 0 the node responded, with or without evidence; 1 no response, or an invalid one.
     """
     settings = settings_of(config, as_json)
     bearer = token_in(token, as_json)
@@ -57,7 +60,7 @@ def list_evidence(
     try:
         files = [evidence_from_document(document) for document in documents]
     except Refused as refusal:
-        fail(as_json, f"{settings.name} answers with what is no evidence: {refusal.detail}")
+        fail(as_json, f"{settings.name} returned invalid evidence: {refusal.detail}")
     if out is not None:
         try:
             out.mkdir(parents=True, exist_ok=True)
@@ -70,7 +73,7 @@ def list_evidence(
 
 
 def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
-    """Ask repeatedly until the node has sent all its evidence, and return it."""
+    """Fetch all pages of evidence from the node."""
     documents: list[object] = []
     while True:
         try:
@@ -88,7 +91,7 @@ def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[obje
 def _lines(name: str, found: dict[str, Any]) -> list[str]:
     lines = [f"{name}: {found['sentence']}"]
     if found["stalled"]:
-        lines += [f"  awaited: {_named(member)}" for member in found["awaited"]]
+        lines += [f"  waiting for: {_named(member)}" for member in found["awaited"]]
         lines.append(f"  unblocked by {found['unblocks']}")
     lines += [f"  not connected: {_named(member)}" for member in found["peers_down"]]
     if found["alarm"]:
@@ -97,7 +100,7 @@ def _lines(name: str, found: dict[str, Any]) -> list[str]:
 
 
 def _named(member: dict[str, Any]) -> str:
-    """Return a member's name, number and the state of its connection."""
+    """Format a validator's name, id and connection state."""
     who = f"{member['name']} ({member['id']})"
     if member["up"] is None:
         return f"{who}, which is this node"
@@ -108,26 +111,27 @@ def _named(member: dict[str, Any]) -> str:
 
 
 def _fail_without_answer(settings: NodeConfig, as_json: bool, error: Exception) -> NoReturn:
-    """Exit with an error because the node does not answer. If it has halted, the message includes its last
-    diagnosis."""
+    """Exit with an error because the node does not respond, including its last halt diagnosis if
+    there is one.
+    """
     address = f"{settings.api_host}:{settings.api_port}"
-    sentences = [f"no answer from {settings.name} at {address}: {error}"]
+    sentences = [f"no response from {settings.name} at {address}: {error}"]
     last = _last_diagnosis(settings.data / "diagnosis")
     if last is None:
-        sentences.append("it has left no diagnosis: start it, or read what it said when it ended")
+        sentences.append("there is no halt diagnosis: start the node, or check its last log output")
     else:
         path, sentence = last
-        sentences.append(f"it halted last with: {sentence}")
-        sentences.append(f"read {path} before it is started again")
+        sentences.append(f"it last halted with: {sentence}")
+        sentences.append(f"read {path} before restarting the node")
     fail(as_json, *sentences)
 
 
 def _last_diagnosis(folder: Path) -> tuple[Path, str] | None:
-    """Return the newest diagnosis file and its sentence, or None."""
+    """Return the newest diagnosis file and its message, or None if there is none."""
     try:
         newest = max(folder.glob("halt-*.json"), key=lambda path: path.stat().st_mtime_ns)
         if newest.stat().st_size > DIAGNOSIS_BYTES_MAX:
-            return newest, "(the file is too large to be ours)"
+            return newest, "(the file is too large to be a diagnosis)"
         document = json.loads(newest.read_text(encoding="utf-8"))
         return newest, str(document["sentence"])
     except (OSError, ValueError, KeyError, TypeError):

@@ -1,1 +1,3 @@
-"""Models: what reads a payment's features and says how odd it is. Each is a `scoring.Model`."""
+"""Fraud models, which turn a payment's features into an anomaly score. Each implements
+`scoring.Model`.
+"""

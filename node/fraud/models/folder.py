@@ -1,6 +1,8 @@
-"""A model is a folder whose name is the digest of what is in it: the trees, their figures, and a card in plain words.
+"""Stores each model in a content-addressed directory with its trees, evaluation results and model
+card.
 
-Whoever changes a byte has another model, which nobody has approved. Not here: who approved what (`approving`).
+Changing any byte changes the model's name, so the modified model is not approved. Approvals are
+handled by `node.fraud.approving`.
 """
 
 from collections.abc import Mapping
@@ -26,27 +28,27 @@ FIGURES: Final = "figures.json"
 CARD: Final = "card.md"
 _FILES: Final = (ABOUT, CARD, FIGURES, TREES)
 BYTES_MAX: Final = 64 * 2**20
-"""Of one file. A model of 300 small trees has 0.2 MB."""
+"""Maximum size of one model file. A model with 300 small trees takes 0.2 MB."""
 _TAG: Final = Tag(b"tallystick/fraud-model-files")
 
 
 class About(Struct, frozen=True, forbid_unknown_fields=True):
-    """What it takes to use the trees, and what they come from."""
+    """Model metadata: what is needed to use the trees, and the data that they were trained on."""
 
     features: int
-    """The version of the features that they read."""
+    """The feature version that the model was trained on."""
     scale: Scale
     data: str
-    """SHA-256 of the payments that they were trained with."""
+    """SHA-256 of the training examples."""
     source: str
-    """Where these come from, in words."""
+    """Human-readable description of the training data."""
     payments: int
     fraud: int
     spread: Spread
 
 
 def save_model(models: Path, trained: Trained, source: str, figures: bytes, card: str) -> str:
-    """Write a model's folder, and return its name. The same model is the same folder."""
+    """Write a model's directory and return its name. Identical models get the same directory."""
     about = About(
         VERSION,
         trained.scale,
@@ -71,11 +73,14 @@ def save_model(models: Path, trained: Trained, source: str, figures: bytes, card
 
 
 def load_model(models: Path, name: str) -> TrainedTrees:
-    """Return the model in a folder. `OperationalError` if it is incomplete, or is not what its name says."""
+    """Load the model called `name`. Raise `OperationalError` if files are missing or do not match
+    the digest in its name.
+    """
     files = {file: _read(models / name / file) for file in _FILES}
     if name_of(files) != name:
         raise OperationalError(
-            f"{models / name}: somebody has changed this model: its files are not those of its name"
+            f"{models / name}: the model has been modified; its files do not match the digest "
+            "in its name"
         )
     try:
         about = msgspec.json.decode(files[ABOUT], type=About)
@@ -84,13 +89,14 @@ def load_model(models: Path, name: str) -> TrainedTrees:
         raise OperationalError(f"{models / name}: {error}") from None
     if about.features != VERSION:
         raise OperationalError(
-            f"{models / name} reads features {about.features}, and this release has {VERSION}: train it anew"
+            f"{models / name} was trained on feature version {about.features}, but this "
+            f"release uses version {VERSION}; retrain the model"
         )
     return TrainedTrees(text, about.scale, bytes.fromhex(name), about.spread)
 
 
 def name_of(files: Mapping[str, bytes]) -> str:
-    """Return the digest of all files, in hex."""
+    """Return a model's name: the hex digest of all its files."""
     parts = b"".join(
         sha256(each.encode()).digest() + sha256(files[each]).digest() for each in sorted(files)
     )
@@ -104,5 +110,5 @@ def _read(path: Path) -> bytes:
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     if len(content) > BYTES_MAX:
-        raise OperationalError(f"{path} is larger than {BYTES_MAX} bytes")
+        raise OperationalError(f"{path} exceeds the limit of {BYTES_MAX} bytes")
     return content

@@ -1,8 +1,10 @@
-"""Half-space trees (Tan, Ting and Liu 2011), by river: they learn from the stream what is usual, and need no decided case. So there are scores from the
-first day.
+"""The online model: half-space trees (Tan, Ting and Liu 2011), implemented with the river library.
 
-What they know follows from their settings and the payments that they have seen, in ledger order. Their digest is that of the settings: a replay up to
-the same place gives the same scores. `watch` keeps trees for each bank, so no bank teaches them what is usual at another.
+The trees learn normal behaviour from the payment stream and need no labels, so scores are available
+from the first day. Their state depends only on their settings and on the payments seen, in ledger
+order. The model digest is therefore the digest of the settings, and a replay to the same position
+gives the same scores. `node.fraud.watch` keeps separate trees for each bank, so that one bank
+cannot influence what is normal at another.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,16 +22,22 @@ from tallystick.node.fraud.features import NAMES, PERCENT_MAX, VERSION, Features
 from tallystick.node.fraud.models.scoring import Scale, scale_of
 
 READS: Final = ("amount_of_limit", "new_payees_day", "just_below_day", "same_amount_day")
-"""The trees name whatever is rare, so they read only features that are rare on the side of fraud."""
+"""The features that the trees use. They flag anything rare, so they get only features whose rare
+values suggest fraud.
+"""
 TREES: Final = 12
 HEIGHT: Final = 8
 WINDOW: Final = 1_000
-"""Payments that the trees compare with: those of the window before."""
+"""Window size in payments. Each payment is compared with the previous window."""
 SCALE_FIRST: Final = 1_000
 SCALE_MAX: Final = 10_000
-"""Raw scores from which the scale is made anew; the first time after fewer."""
+"""Number of raw scores after which the scale is recalibrated. The first calibration uses
+`SCALE_FIRST`.
+"""
 LEARNED_PER_S: Final = 10
-"""Once they give scores, they learn from so many payments of each second: a flood does not wash out what they know, and costs little."""
+"""Maximum number of payments learned per second once the trees produce scores. A flood then cannot
+erase what they have learned, and uses little CPU.
+"""
 SEED: Final = 20_111
 _SETTINGS: Final = (VERSION, READS, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
 DIGEST: Final = sha256(msgspec.msgpack.encode(("half-space trees", *_SETTINGS))).digest()
@@ -41,7 +49,7 @@ _read: Final = attrgetter(*READS)
 
 
 class OnlineTrees:
-    """Implements `scoring.Model`."""
+    """Unsupervised anomaly model based on half-space trees. Implements `scoring.Model`."""
 
     digest = DIGEST
 
@@ -53,15 +61,15 @@ class OnlineTrees:
         self._scale: Scale | None = None
         self._second = self._in_second = 0
         self._raws: dict[tuple[int, ...], int] = {}
-        """What the trees have said in this window, in which it does not change."""
+        """Cache of raw scores, which do not change within a window."""
 
     def wants(self, time_ms: int) -> bool:
-        """Whether they would learn from a payment of this time."""
+        """Return whether a payment at `time_ms` would be learned under the rate limit."""
         is_full = time_ms // 1_000 == self._second and self._in_second >= LEARNED_PER_S
         return self._scale is None or not is_full
 
     def learn(self, features: Features, time_ms: int) -> None:
-        """Take a payment for what it mostly is: ordinary."""
+        """Update the trees with a payment, assuming that it is legitimate, as most are."""
         if not self.wants(time_ms):
             return
         self._in_second = self._in_second + 1 if time_ms // 1_000 == self._second else 1
@@ -77,12 +85,16 @@ class OnlineTrees:
             self._scale, self._seen = scale_of(self._seen), []
 
     def score(self, features: Features) -> int | None:
-        """See `scoring.Model`."""
+        """Return the payment's score in basis points, or None until the trees have seen enough
+        payments.
+        """
         raw = self._raw(features)
         return None if self._scale is None or raw is None else self._scale.score(raw)
 
     def weights(self, features: Features) -> Sequence[float]:
-        """By how much the payment would look less odd if this one feature were 0: the trees themselves tell no more."""
+        """Estimate each feature's contribution as the drop in the raw score when that feature is
+        set to 0. The trees offer no exact attribution.
+        """
         point = _point(features)
         whole = self._trees.score_one(point)
         usual = log1p(1) / _REACH
@@ -92,7 +104,7 @@ class OnlineTrees:
         ]
 
     def dump(self) -> bytes:
-        """Return what was learned, for `restored`."""
+        """Serialize the learned state for `restored`."""
         masses = [(node.l_mass, node.r_mass) for node in self._nodes()]
         known = _Learned(
             DIGEST, self._trees.counter, self._trees._first_window, masses, self._seen, self._scale,
@@ -102,16 +114,18 @@ class OnlineTrees:
 
     @classmethod
     def restored(cls, dumped: bytes) -> "OnlineTrees":
-        """Return the trees that were dumped. `OperationalError` for those of other settings."""
+        """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or was saved
+        with different settings.
+        """
         found = cls()
         try:
             known = msgspec.msgpack.decode(dumped, type=_Learned)
         except msgspec.DecodeError as error:
-            raise OperationalError(f"these are no trees ({error})") from None
+            raise OperationalError(f"cannot decode the saved half-space trees ({error})") from None
         if known.digest != DIGEST:
-            raise OperationalError("these trees have other settings")
+            raise OperationalError("the saved half-space trees use different settings")
         if known.masses:
-            found._trees.learn_one(dict.fromkeys(READS, 0.0))  # builds them, as the seed has it
+            found._trees.learn_one(dict.fromkeys(READS, 0.0))  # builds the trees from the seed
             for node, (newer, older) in zip(found._nodes(), known.masses, strict=True):
                 node.l_mass, node.r_mass = newer, older
         found._trees.counter, found._trees._first_window = known.counter, known.is_first
@@ -147,5 +161,5 @@ class _Learned(Struct, array_like=True):
 
 
 def _point(features: Features) -> dict[str, float]:
-    """Each feature between 0 and 1, so that ten and a hundred are as far apart as one and ten."""
+    """Map each feature to the range 0 to 1 on a logarithmic scale."""
     return {name: log1p(max(0, getattr(features, name) + 1)) / _REACH for name in READS}

@@ -1,7 +1,8 @@
-"""Trains a model: the same payments give the same text, byte for byte.
+"""Trains a LightGBM model deterministically: the same examples produce a byte-identical model.
 
-Payments are split by time and by account. The trees learn from one half of the accounts; the other half's later payments say where ordinary ones stand on
-the scale, and how their features are spread. Not here: where payments and labels come from (`examples`), how good the model is (`judging`).
+Examples are split by time and by account. The trees are trained on one half of the accounts. Later
+payments of the other half calibrate the score scale and provide the reference feature
+distributions. Examples come from `node.fraud.examples`, and evaluation is in `node.fraud.judging`.
 """
 
 from collections.abc import Sequence
@@ -21,7 +22,7 @@ from tallystick.node.fraud.models.scoring import Scale, scale_of
 from tallystick.node.fraud.models.trained import raws_of, table
 
 LEARN_PERCENT: Final = 75
-"""Of the time."""
+"""The earliest percentage of the examples that is used for training."""
 EXAMPLES_MIN: Final = 1_000
 FRAUD_MIN: Final = 20
 
@@ -38,12 +39,14 @@ SETTINGS: Final[dict[str, Any]] = {
     "seed": 1,
     "verbosity": -1,
 }
-"""Many small trees that each learn little: deeper ones know the patterns that they were shown by heart, and miss all others."""
+"""LightGBM parameters for many small trees with a low learning rate. Deeper trees overfit the
+training patterns and miss all others.
+"""
 ROUNDS: Final = 300
 
 
 class Trained(Struct, frozen=True):
-    """What training gives."""
+    """The result of training: the model, its calibration, and a summary of the training data."""
 
     text: str
     scale: Scale
@@ -55,11 +58,15 @@ class Trained(Struct, frozen=True):
 
 
 def train(examples: Sequence[Example]) -> Trained:
-    """Train on examples in ledger order. `OperationalError` if they are too few to learn from."""
+    """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
+    data.
+    """
     fraud = sum(each.is_fraud for each in examples)
     if len(examples) < EXAMPLES_MIN or fraud < FRAUD_MIN:
         raise OperationalError(
-            f"{len(examples)} payments, {fraud} of them fraud, are too few to learn from: it takes {EXAMPLES_MIN} and {FRAUD_MIN}"
+            f"not enough training data: found {len(examples)} payments, {fraud} of them "
+            f"fraudulent; at least {EXAMPLES_MIN} payments and {FRAUD_MIN} fraudulent ones are "
+            "required"
         )
     times = sorted(each.time_ms for each in examples)
     until_ms = times[len(times) * LEARN_PERCENT // 100]
@@ -75,20 +82,20 @@ def train(examples: Sequence[Example]) -> Trained:
     ]
     if not any(each.is_fraud for each in learn):
         raise OperationalError(
-            "the first three quarters of the payments have no fraud to learn from"
+            "cannot train: the first three quarters of the payments contain no fraud"
         )
     text = lightgbm.train(SETTINGS, _dataset(learn), ROUNDS).model_to_string()
     ordinary = [each.features for each in check if not each.is_fraud]
     if not ordinary:
         raise OperationalError(
-            "the last quarter of the payments has no ordinary ones to compare with"
+            "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
         )
     scale = scale_of(raws_of(lightgbm.Booster(model_str=text), ordinary))
     return Trained(text, scale, digest_of(examples), len(examples), fraud, spread_of(ordinary))
 
 
 def digest_of(examples: Sequence[Example]) -> str:
-    """SHA-256 of examples: which data a model has seen."""
+    """Return the SHA-256 of the examples, which identifies a model's training data."""
     digest = sha256()
     for each in examples:
         digest.update(msgspec.msgpack.encode(each))
@@ -96,7 +103,9 @@ def digest_of(examples: Sequence[Example]) -> str:
 
 
 def _is_kept(example: Example) -> bool:
-    """Whether the payer's half of the accounts is the one that only checks."""
+    """Return whether the payer belongs to the half of the accounts that is held out from
+    training.
+    """
     return bool(sha256(example.payer).digest()[0] & 1)
 
 

@@ -1,1 +1,3 @@
-"""Days that never were: ordinary life and fraud among accounts that nobody has, to train and judge models where few cases are decided yet."""
+"""Generates synthetic legitimate and fraudulent payments, for training and evaluating models while
+few real cases are labelled.
+"""

@@ -1,6 +1,8 @@
-"""Puts ordinary life and fraud of some days in ledger order. Same seed, same payments, on every machine.
+"""Combines synthetic legitimate and fraudulent payments into ledger order. The same seed gives the
+same payments on every machine.
 
-Not here: balances. Who pays has the money, but for a few who are refused.
+Balances are not simulated. Instead, a small random share of payments is rejected for insufficient
+funds.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,10 +16,10 @@ from tallystick.node.fraud.practice.patterns import SHOWN, Pattern
 from tallystick.node.fraud.practice.town import DAY_MS, Move, Town, built
 
 BEGIN_MS: Final = 1_798_761_600_000
-"""2027-01-01: practice days are nobody's past."""
+"""Start of the synthetic timeline, 2027-01-01, chosen not to overlap any real history."""
 BLOCK_MS: Final = 500
 NO_MONEY: Final = 0.004
-"""The part of payments that a balance does not cover."""
+"""The fraction of payments that are rejected for insufficient funds."""
 
 
 def practice_days(
@@ -27,7 +29,9 @@ def practice_days(
     patterns: Mapping[str, Pattern] = SHOWN,
     cases_a_day: float = 1.5,
 ) -> list[Labelled]:
-    """Return all payments of a town in ledger order, with so many cases of fraud a day on average."""
+    """Generate a synthetic town and return its payments in ledger order, with an average of
+    `cases_a_day` fraud cases per day.
+    """
     dice = Random(seed)
     town = built(dice, f"practice {seed}", people, days)
     return days_in(dice, town, days, patterns, cases_a_day)
@@ -36,7 +40,9 @@ def practice_days(
 def days_in(
     dice: Random, town: Town, days: int, patterns: Mapping[str, Pattern], cases_a_day: float
 ) -> list[Labelled]:
-    """Return all payments of this town in ledger order. Without patterns there is no fraud."""
+    """Generate the payments of `town` in ledger order. If `patterns` is empty, there is no
+    fraud.
+    """
     moves: list[tuple[Move, str]] = []
     for day in range(days):
         midnight_ms = BEGIN_MS + day * DAY_MS
@@ -49,7 +55,7 @@ def days_in(
 
 
 def ordered(dice: Random, town: Town, moves: Iterable[tuple[Move, str]]) -> list[Labelled]:
-    """Return these moves, each with its pattern, as payments in ledger order."""
+    """Convert payment attempts and their pattern labels into payments in ledger order."""
     made = (
         each for each in moves if each[0].payer != each[0].payee and each[0].time_ms >= BEGIN_MS
     )

@@ -1,7 +1,8 @@
-"""Ordinary life in a practice town, with what looks like fraud and is none.
+"""Generates the legitimate payments of a synthetic town, including some that resemble fraud.
 
-Friends share a bill and one of them passes the money on; a club collects fees; somebody moves house and pays five new people much money in a
-day; a car is paid in two halves at the limit. A model that has never seen these would name them.
+Friends split a bill and one of them forwards the money. A club collects fees. A resident moves
+house and pays five new payees large sums in one day. A car is paid for in two parts because of the
+limit. A model that had never seen such payments would flag them.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,7 +25,7 @@ MONTH_DAYS: Final = 30
 
 
 def ordinary(dice: Random, town: Town, day: int, midnight_ms: int) -> Iterator[Move]:
-    """Everything that honest accounts do on one day, in no order."""
+    """Yield all legitimate payments of one day, in no particular order."""
     here = [each for each in town.people if each.moves_in <= day]
     for person in here:
         yield from _errands(dice, town, person, midnight_ms)
@@ -45,7 +46,9 @@ def ordinary(dice: Random, town: Town, day: int, midnight_ms: int) -> Iterator[M
 
 
 def _errands(dice: Random, town: Town, person: Person, midnight_ms: int) -> Iterator[Move]:
-    """Purchases, mostly where he always buys, and now and then money for a friend."""
+    """Yield a resident's everyday payments: purchases, mostly at their usual shops, and occasional
+    payments to friends.
+    """
     purchases = int(person.purchases + dice.random())
     for _ in range(purchases):
         if dice.random() < 0.03:
@@ -67,7 +70,7 @@ def _errands(dice: Random, town: Town, person: Person, midnight_ms: int) -> Iter
 
 
 def _shared_bill(dice: Random, town: Town, here: list[Person], midnight_ms: int) -> Iterator[Move]:
-    """Friends pay one of them, who pays the restaurant."""
+    """Yield a split bill: friends pay the host, who pays the restaurant."""
     host, *guests = dice.sample(here, dice.randint(4, 9))
     when, share = midnight_ms + 20 * HOUR_MS, dice.randint(15_00, 80_00)
     for guest in guests:
@@ -77,7 +80,9 @@ def _shared_bill(dice: Random, town: Town, here: list[Person], midnight_ms: int)
 
 
 def _club(dice: Random, town: Town, here: list[Person], midnight_ms: int) -> Iterator[Move]:
-    """A treasurer collects the year's fees within days, and pays the bills later."""
+    """Yield a club's payments: the treasurer collects annual fees over a few days and pays the
+    bills later.
+    """
     treasurer, *members = dice.sample(here, min(len(here), dice.randint(12, 30)))
     fee = dice.choice((30_00, 60_00, 120_00))
     for member in members:
@@ -88,7 +93,7 @@ def _club(dice: Random, town: Town, here: list[Person], midnight_ms: int) -> Ite
 
 
 def _new_home(dice: Random, town: Town, here: list[Person], midnight_ms: int) -> Iterator[Move]:
-    """Deposit, van, painter, furniture: much money to new people in one day."""
+    """Yield the payments of a house move: large amounts to several new payees in one day."""
     person = dice.choice(here)
     for payee in dice.sample((*town.shops, *town.employers), dice.randint(3, 6)):
         amount = dice.randint(200_00, 2_500_00)
@@ -96,7 +101,7 @@ def _new_home(dice: Random, town: Town, here: list[Person], midnight_ms: int) ->
 
 
 def _car(dice: Random, town: Town, here: list[Person], midnight_ms: int) -> Iterator[Move]:
-    """A price above the limit is paid in parts at the limit, after one attempt to pay it at once."""
+    """Yield a car purchase: one attempt above the limit, followed by two payments within it."""
     buyer, seller = dice.sample(here, 2)
     when = _daytime(dice, midnight_ms)
     price = PERSON_LIMIT_MINOR + dice.randint(500_00, 4_000_00)
@@ -113,7 +118,7 @@ _LOOKS_ODD: Final[tuple[tuple[_Happens, float], ...]] = (
     (_new_home, 0.0008),
     (_car, 0.0005),
 )
-"""How often each happens, a day and person."""
+"""Legitimate scenarios that resemble fraud, each with its probability per person per day."""
 
 
 def _daytime(dice: Random, midnight_ms: int) -> int:

@@ -1,8 +1,11 @@
-"""How money is stolen and hidden in a practice town. Each pattern is a function that yields the payments of one case.
+"""Fraud and laundering patterns for synthetic towns. Each pattern is a function that yields the
+payments of one case.
 
-Their labels say what the generator meant: they are model-labelled, and no person has judged them. A pattern in `HELD_BACK` is never shown in training, so
-it tells whether a model notices what it was not taught. Settings of training may be chosen by these, and never by those in `unseen`.
-Add yours to one of the two tables at the end.
+The labels are model-labelled: they reflect the generator's intent, and no person has reviewed them.
+Patterns in `HELD_BACK` are never used in training, so they show whether a model generalizes.
+Training settings may be tuned on them, but never on the patterns in `node.fraud.practice.unseen`.
+
+To add a pattern, list it in `SHOWN` or `HELD_BACK`.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,11 +22,13 @@ from tallystick.node.fraud.practice.town import (
 )
 
 Pattern = Callable[[Random, Town, int], Iterator[Move]]
-"""`(dice, town, begin_ms)` → the payments of one case, in order."""
+"""A function of `(dice, town, begin_ms)` that yields the payments of one fraud case, in order."""
 
 
 def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Victims pay a few mules, who pass nearly everything on within the hour."""
+    """Generate a mule ring: victims pay a few mules, who forward almost everything within the
+    hour.
+    """
     case = dice.getrandbits(48)
     boss, size = _thief(dice, town, f"boss {case}"), _size(dice)
     for number in range(dice.randint(2, 4)):
@@ -40,7 +45,9 @@ def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def taken_over(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Somebody has a customer's keys, and empties the account towards new payees within minutes."""
+    """Generate an account takeover: an attacker with the customer's keys drains the account to new
+    payees within minutes.
+    """
     victim, case, when = _somebody(dice, town), dice.getrandbits(48), begin_ms
     size = _size(dice)
     for number in range(dice.randint(4, 14)):
@@ -50,12 +57,14 @@ def taken_over(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """A large sum goes to one receiver in parts that no rule stops."""
+    """Generate structuring: a large sum is sent to one payee in parts that each stay within the
+    limit.
+    """
     person, when = dice.choice(town.people), begin_ms
     payer, receiver = person.account, _thief(dice, town, f"receiver {dice.getrandbits(48)}")
     if (
         dice.random() < 0.5
-    ):  # somebody whom he has paid for long, or whom he has made known by a trifle
+    ):  # a long-standing payee, or one made familiar by a small earlier payment
         receiver = dice.choice((receiver, person.shops[0], person.landlord))
         yield Move(
             when - dice.randint(HOUR_MS, 20 * DAY_MS), payer, receiver, dice.randint(1_00, 40_00)
@@ -67,7 +76,9 @@ def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def believed(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """A caller talks several people into large payments to one account, which is emptied in between."""
+    """Generate a phone scam: several victims send large payments to one account, which is emptied
+    in between.
+    """
     case = dice.getrandbits(48)
     thief, when, got = _thief(dice, town, f"caller {case}"), begin_ms, 0
     size = _size(dice)
@@ -83,7 +94,9 @@ def believed(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def sleeper(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """An account that was opened long ago and hardly used gets large sums one day, and spreads them at once."""
+    """Generate a dormant-account case: an old, rarely used account receives large sums and
+    immediately disperses them.
+    """
     case = dice.getrandbits(48)
     account, when = town.account(f"sleeper {case}"), begin_ms
     yield Move(when - 12 * DAY_MS, account, dice.choice(town.shops), 3_00)
@@ -97,7 +110,9 @@ def sleeper(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def round_trip(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Money goes through a chain of accounts and comes back to the first, a little less at each step."""
+    """Generate round-tripping: funds pass through a chain of accounts back to the first, shrinking
+    slightly at each step.
+    """
     case, when = dice.getrandbits(48), begin_ms
     chain = [town.account(f"link {case}/{number}") for number in range(dice.randint(4, 7))]
     amount = dice.randint(2_000_00, PERSON_LIMIT_MINOR)
@@ -113,19 +128,23 @@ SHOWN: Final[dict[str, Pattern]] = {
     "parts below the limit": below_the_limit,
     "victims who believe a caller": believed,
 }
-"""What models are trained with."""
+"""The patterns used for training."""
 
 HELD_BACK: Final[dict[str, Pattern]] = {"sleeper": sleeper, "round trip": round_trip}
-"""What they are judged with besides."""
+"""Patterns used only for evaluation."""
 
 
 def _size(dice: Random) -> int:
-    """By how much a case is smaller than the largest: most thieves are content with what people usually pay."""
+    """Return a random divisor for a case's amounts, because most fraud involves amounts similar to
+    legitimate ones.
+    """
     return dice.choice((1, 2, 5, 10, 20))
 
 
 def _thief(dice: Random, town: Town, name: str) -> bytes:
-    """The account of a customer who lends it for money, or one that was opened for the case."""
+    """Return a fraudster's account: either one rented from a resident or one opened for this
+    case.
+    """
     return _somebody(dice, town) if dice.random() < 0.5 else town.account(name)
 
 
@@ -137,7 +156,7 @@ def _somebody(dice: Random, town: Town, other: bytes = b"") -> bytes:
 
 
 def _parts(minor: int) -> Iterator[int]:
-    """Split a sum into payments that the limit lets pass."""
+    """Split an amount into payments that are within the limit."""
     while minor > 0:
         part = min(minor, PERSON_LIMIT_MINOR)
         yield part

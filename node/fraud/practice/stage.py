@@ -1,7 +1,9 @@
-"""A town without fraud, in which cases are played one at a time: no case leaves traces in the past of another.
+"""A fraud-free synthetic town into which cases are injected one at a time, so that no case affects
+the history of another.
 
-A payment's features follow from the payments of its two accounts alone. So a case needs only the ordinary life of those who take part, and hundreds of
-cases cost as much as one more town.
+A payment's features depend only on the payments of its two accounts. A case therefore needs only
+the legitimate payments of the accounts involved, and hundreds of cases cost about as much as one
+extra town.
 """
 
 from collections import defaultdict
@@ -16,18 +18,20 @@ from tallystick.node.fraud.practice.patterns import Pattern
 from tallystick.node.fraud.practice.town import DAY_MS, built
 
 CASE_DAYS: Final = 5
-"""What the longest cases take. None begins later before the end."""
+"""Duration of the longest cases. No case starts within this many days of the end."""
 
 
 class Stage:
-    """A town that lives for twice so many days: the first half is its past, the second half is judged."""
+    """A synthetic town simulated for `2 * days` days: the first half provides history, and the
+    second is used for evaluation.
+    """
 
     def __init__(self, name: str, days: int, people: int) -> None:
         self._name = name
         dice = Random(name)
         self._town = built(dice, name, people, 2 * days)
         self.life = days_in(dice, self._town, 2 * days, {}, 0)
-        """All ordinary payments, in ledger order."""
+        """All legitimate payments, in ledger order."""
         self.judged_from_ms = BEGIN_MS + days * DAY_MS
         self._open_ms = max(1, days - CASE_DAYS) * DAY_MS
         self._places: defaultdict[bytes, list[int]] = defaultdict(list)
@@ -36,13 +40,17 @@ class Stage:
             self._places[each.payment.payee].append(at)
 
     def case(self, name: str, pattern: Pattern, number: int) -> list[Labelled]:
-        """Return the payments of one case in the judged days. The same name and number give the same case."""
+        """Generate one fraud case in the evaluation period. The same name and number always give
+        the same case.
+        """
         dice = Random(f"{self._name}/{name}/{number}")
         moves = pattern(dice, self._town, self.judged_from_ms + dice.randrange(self._open_ms))
         return ordered(dice, self._town, [(move, name) for move in moves])
 
     def around(self, case: list[Labelled]) -> list[Labelled]:
-        """Return a case in ledger order among all that its accounts have paid and got until it ends."""
+        """Merge a case with the legitimate payments of its accounts up to the end of the case, in
+        ledger order.
+        """
         accounts = {one for each in case for one in (each.payment.payer, each.payment.payee)}
         places = sorted({at for account in accounts for at in self._places.get(account, ())})
         end_ms = case[-1].payment.time_ms
@@ -51,7 +59,7 @@ class Stage:
 
 
 def merged(life: list[Labelled], case: list[Labelled]) -> list[Labelled]:
-    """Return both as one ledger, numbered anew."""
+    """Merge two lists of payments by time and renumber their positions."""
     both = sorted((*life, *case), key=lambda each: each.payment.time_ms)
     return [
         Labelled(replace(each.payment, position=at), each.pattern) for at, each in enumerate(both)

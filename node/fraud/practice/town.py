@@ -1,4 +1,6 @@
-"""Who lives in a practice town: people with their habits, shops, and employers. Everything follows from the dice."""
+"""Generates the population of a synthetic town: residents with spending habits, shops and
+employers. The random generator determines everything.
+"""
 
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -15,7 +17,7 @@ FIRM_LIMIT_MINOR: Final = 1_000_000_00
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Somebody asks to pay somebody."""
+    """A synthetic payment attempt."""
 
     time_ms: int
     payer: bytes
@@ -30,27 +32,27 @@ class Person:
     employer: bytes
     landlord: bytes
     shops: tuple[bytes, ...]
-    """Where he usually buys, the favourite first."""
+    """The shops that the resident usually buys from, favourite first."""
     friends: tuple[bytes, ...]
     purchases: float
-    """A day, on average."""
+    """Average number of purchases per day."""
     moves_in: int
-    """The day on which the account is opened; most of them were there before the first."""
+    """The day on which the account is opened; 0 for most residents."""
 
 
 @dataclass(frozen=True, slots=True)
 class Town:
-    """Accounts and habits."""
+    """The accounts of a synthetic town and their spending habits."""
 
     name: str
     people: tuple[Person, ...]
     shops: tuple[bytes, ...]
     employers: tuple[bytes, ...]
     limits: dict[bytes, int] = field(default_factory=dict)
-    """What a firm may send in one payment."""
+    """The per-payment limit of each business account."""
 
     def account(self, name: str) -> bytes:
-        """Return the account of somebody who is not among them, such as a thief."""
+        """Return the account id of an outsider, such as a fraudster."""
         return account_of(self.name, name)
 
     def limit(self, account: bytes) -> int:
@@ -62,7 +64,7 @@ def account_of(town: str, name: str) -> bytes:
 
 
 def built(dice: Random, name: str, people: int, days: int) -> Town:
-    """Return a town of so many people, some of whom move in during the `days` that it is looked at."""
+    """Generate a town with `people` residents, some of whom arrive during the simulated `days`."""
     shops = tuple(account_of(name, f"shop {number}") for number in range(max(6, people // 12)))
     employers = tuple(account_of(name, f"firm {number}") for number in range(max(3, people // 40)))
     accounts = [account_of(name, f"person {number}") for number in range(people)]

@@ -1,7 +1,8 @@
-"""Five patterns of fraud and laundering by which a model is judged, after the kinds that public typology reports describe.
+"""Five fraud and laundering patterns for blind evaluation, modelled on public typology reports.
 
-They were written without knowledge of the model's features. They are never shown in training, and must not be tuned to a model's results.
-Their labels are model-labelled. Every payment of a case bears its label: the victim's, and those that carry the money away.
+They were written without knowledge of the model's features. They are never used in training and
+must not be tuned to a model's results. Their labels are model-labelled. Every payment in a case is
+labelled as fraud, both the victim's and those that move the money on.
 """
 
 from collections.abc import Callable, Iterator
@@ -12,7 +13,9 @@ from tallystick.node.fraud.practice.town import DAY_MS, HOUR_MS, MINUTE_MS, Move
 
 
 def layered_mules(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Victims pay mules, who keep a fee and pass the rest through more mules to whoever cashes it out."""
+    """Generate layering: victims pay mules, who keep a fee and forward the rest through further
+    mules to a cash-out account.
+    """
     residents = _residents(dice, town, 11)
     victims = residents[: dice.randint(2, 5)]
     mules = [_mule(dice, town, each) for each in residents[5:]]
@@ -32,7 +35,9 @@ def layered_mules(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """A caller who poses as the bank talks somebody into moving savings, bit by bit, to accounts that are then emptied."""
+    """Generate a safe-account scam: a caller posing as the bank persuades a victim to move savings,
+    in several payments, to accounts that are then emptied.
+    """
     victim, *residents = _residents(dice, town, 3)
     mules = [_mule(dice, town, each) for each in residents[: dice.randint(1, 2)]]
     exits = [_new(dice, town), dice.choice(town.shops)]
@@ -48,7 +53,9 @@ def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]
 
 
 def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """A seller takes money from many buyers for goods that do not exist, asks some for more, and withdraws the takings."""
+    """Generate a purchase scam: a seller charges many buyers for nonexistent goods, asks some for
+    extra fees, and withdraws the proceeds.
+    """
     resident, *buyers = _residents(dice, town, dice.randint(5, 13))
     seller, boss = _mule(dice, town, resident), _new(dice, town)
     price, open_ms = _amount(dice, 130_00, 25_00, 900_00), dice.randint(6 * HOUR_MS, 3 * DAY_MS)
@@ -73,7 +80,9 @@ def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 
 
 def invoice_redirection(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Firms pay a supplier's invoices to the account in a forged letter, from which the money is spread over others."""
+    """Generate invoice redirection: businesses pay a supplier's invoices to an account given in a
+    forged letter, and the money is then dispersed.
+    """
     resident, *others = _residents(dice, town, 4)
     impostor = _mule(dice, town, resident)
     exits = [*(_mule(dice, town, each) for each in others), dice.choice(town.employers)]
@@ -90,7 +99,9 @@ def invoice_redirection(dice: Random, town: Town, begin_ms: int) -> Iterator[Mov
 
 
 def front_shop(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
-    """Runners pay dirty money to a real shop as purchases, and the shop pays it out as wages and suppliers' bills."""
+    """Generate laundering through a front business: runners make fake purchases at a real shop,
+    which pays the money out as wages and supplier invoices.
+    """
     shop = dice.choice(town.shops)
     owner, *residents = _residents(dice, town, dice.randint(4, 7))
     runners = [_mule(dice, town, each) for each in residents]
@@ -108,14 +119,16 @@ def front_shop(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
 def _carried_off(
     dice: Random, time_ms: int, mule: bytes, exits: list[bytes], amount: int
 ) -> Iterator[Move]:
-    """A mule sends on what he got, less his fee, in one or two payments."""
+    """Yield one or two payments in which a mule forwards the amount received, less a fee."""
     for part in _parts(dice, _less_fee(dice, amount), dice.randint(1, 2)):
         when = _later(dice, time_ms, 3 * MINUTE_MS, 8 * HOUR_MS)
         yield Move(when, mule, dice.choice(exits), part)
 
 
 def _residents(dice: Random, town: Town, count: int) -> list[bytes]:
-    """Return the accounts of so many different people, those who were there on the first day before the others."""
+    """Return the accounts of `count` distinct residents, preferring those who were present on the
+    first day.
+    """
     people = dice.sample(town.people, len(town.people))
     people.sort(key=lambda each: each.moves_in)
     return [each.account for each in people[:count]]
@@ -126,12 +139,12 @@ def _new(dice: Random, town: Town) -> bytes:
 
 
 def _mule(dice: Random, town: Town, resident: bytes) -> bytes:
-    """Return the account of the resident, who lends it, or less often one opened for the purpose."""
+    """Return a mule account: usually the resident's own, otherwise a newly opened one."""
     return resident if dice.random() < 0.65 else _new(dice, town)
 
 
 def _amount(dice: Random, usual: int, least: int, most: int) -> int:
-    """Return an amount around the usual one, drawn again until it lies between the bounds."""
+    """Return a random amount near `usual`, redrawn until it is between `least` and `most`."""
     while True:
         amount = _typed(dice, int(usual * dice.lognormvariate(0, 0.8)))
         if least <= amount <= most:
@@ -139,7 +152,9 @@ def _amount(dice: Random, usual: int, least: int, most: int) -> int:
 
 
 def _typed(dice: Random, amount: int) -> int:
-    """Return the amount as somebody types it: exact, or rounded down to ones, tens or fifties."""
+    """Return the amount as a customer might enter it: exact, or rounded down to a multiple of 1, 10
+    or 50.
+    """
     step = dice.choice((1, 1, 1, 1_00, 10_00, 50_00))
     return amount // step * step if amount >= 10 * step else amount
 
@@ -149,19 +164,19 @@ def _less_fee(dice: Random, amount: int) -> int:
 
 
 def _parts(dice: Random, amount: int, count: int) -> list[int]:
-    """Return so many uneven parts that add up to the amount."""
+    """Split the amount into `count` uneven parts."""
     weights = [dice.randint(40, 100) for _ in range(count)]
     parts = [_typed(dice, amount * weight // sum(weights)) for weight in weights[1:]]
     return [*parts, amount - sum(parts)]
 
 
 def _later(dice: Random, time_ms: int, least_ms: int, most_ms: int) -> int:
-    """Return a time after a wait that is more often short than long."""
+    """Return a time after a random delay, with short delays more likely than long ones."""
     return _awake(dice, time_ms + int(least_ms * (most_ms / least_ms) ** dice.random()))
 
 
 def _awake(dice: Random, time_ms: int) -> int:
-    """Return the time, or as a rule one later that day if it falls in the night."""
+    """Return `time_ms`, usually postponed to daytime if it falls at night."""
     of_day_ms = time_ms % DAY_MS
     if of_day_ms >= 7 * HOUR_MS or dice.random() < 0.1:
         return time_ms

@@ -1,7 +1,7 @@
 """The cards of other banks' hubs: of each bank the newest that was ever seen, and the address that somebody of our bank has agreed to.
 
 A bank's hub sends its card with everything that it sends, so new keys are known by themselves. A new address is not: before anything is sent
-there, a person hands in the card (`tallystick iso know`), or any bank could have our hub call any machine.
+there, a person hands in the card (`tallystick iso trust`), or any bank could have our hub call any machine.
 """
 
 import time
@@ -63,13 +63,13 @@ class Cards:
         if found is None:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"the hub of bank {bank} is not known: ask that bank for its card, then `tallystick iso know FILE`",
+                f"the hub of bank {bank} is not known: ask that bank for its card, then `tallystick iso trust FILE`",
             )
         card, agreed = found
         if card.url != agreed:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"the hub of bank {bank} says that it is at {card.url} now: compare that with its bank, then `tallystick iso know FILE`",
+                f"the hub of bank {bank} says that it is at {card.url} now: compare that with its bank, then `tallystick iso trust FILE`",
             )
         await self.check(card)
         return card

@@ -58,7 +58,7 @@ def files(node: Path) -> dict[str, bytes]:
 def test_a_node_that_may_start_is_left_as_it_was(node: Path) -> None:
     before = files(node)
     done = run(node)
-    assert (done.exit_code, done.output) == (0, "bank-a: nothing is wrong\n")
+    assert (done.exit_code, done.output) == (0, "bank-a: no problems found\n")
     assert files(node) == before
 
 
@@ -143,7 +143,7 @@ def test_a_peer_pinned_to_somebody_elses_key_is_told(node: Path) -> None:
     config = node / "node.toml"
     config.write_text(config.read_text().replace(before, other))
     told = json.loads(run(node, "--json").output)
-    sentence = "the pinned key of peer 1 (bank-b) is not the one that genesis lists"
+    sentence = "the pinned key of peer 1 (bank-b) differs from the genesis document"
     assert (told["stops_the_start"], told["costs_a_link"]) == ([], [sentence])
 
 
@@ -155,7 +155,7 @@ def test_a_port_that_is_taken_is_told_unless_the_node_itself_runs(node: Path) ->
         done = run(node)
         lock.release()
     assert done.exit_code == 0
-    assert "it runs, so its ledger and its addresses are looked at when it starts" in done.output
+    assert "the node is running, so its ledger and addresses were not checked" in done.output
 
 
 def test_an_observer_is_checked_by_its_own_rules(node: Path) -> None:
@@ -167,7 +167,7 @@ def test_an_observer_is_checked_by_its_own_rules(node: Path) -> None:
         text.replace(f"port = {port}", f"port = {free_base_port(1)}", 1)
     )
     done = run(observer)
-    assert (done.exit_code, done.output) == (0, "regulator: nothing is wrong\n")
+    assert (done.exit_code, done.output) == (0, "regulator: no problems found\n")
 
 
 @pytest.mark.control("PCI 4.2.1.1", "`tallystick node check` names certificates that end soon")
@@ -188,7 +188,7 @@ def test_what_expires_soon_is_told_and_stops_nothing(node: Path) -> None:
     )
     path.write_bytes(renewed.public_bytes(Encoding.PEM))
     done = run(node)
-    assert (done.exit_code, "nothing is wrong" in done.output) == (0, True)
+    assert (done.exit_code, "no problems found" in done.output) == (0, True)
     assert "soon: the certificate of bank-a expires in 20 days" in done.output
     assert json.loads(run(node, "--json").output)["expires"] == [
         "the certificate of bank-a expires in 20 days"

@@ -112,13 +112,13 @@ def test_an_address_is_taken_from_its_url(
 @pytest.mark.parametrize(
     ("fields", "sentence"),
     [
-        ({"url": "https://a.example/api"}, "more than a host and a port"),
-        ({"url": "https://me@a.example"}, "more than a host and a port"),
+        ({"url": "https://a.example/api"}, "only a host and a port"),
+        ({"url": "https://me@a.example"}, "only a host and a port"),
         ({"url": "https://a b:1"}, "is not HOST:PORT"),
         ({"url": "https://a:99999"}, "is not HOST:PORT"),
         ({"url": "https://fe80::1%eth0"}, "is not HOST:PORT"),
-        ({"certificate": ""}, "names no certificate"),
-        ({"certificate": "nowhere.crt"}, "there is no such certificate"),
+        ({"certificate": ""}, "has no certificate"),
+        ({"certificate": "nowhere.crt"}, "no such certificate file"),
     ],
 )
 def test_what_cannot_stand_behind_a_balancer_is_named(

@@ -45,7 +45,7 @@ def test_it_says_who_leads_now(network: Path, monkeypatch: pytest.MonkeyPatch) -
     asked = answering(monkeypatch, DONE)
     done = run(network)
     assert (done.exit_code, asked) == (0, [("POST", "/v1/operations/hand-over")])
-    assert done.output == "bank-a handed over: member 2 leads, in view 6\n"
+    assert done.output == "bank-a handed over: validator 2 is the leader in view 6\n"
 
 
 def test_a_member_may_be_named_and_a_machine_reads_the_answer(
@@ -70,7 +70,10 @@ def test_a_node_that_does_not_lead_may_be_stopped_at_once(
 @pytest.mark.parametrize(
     ("answer", "sentence"),
     [
-        ({"code": "FORBIDDEN", "detail": "This needs operate."}, "give --token a token with that"),
+        (
+            {"code": "FORBIDDEN", "detail": "This needs operate."},
+            "pass a token with the required scope",
+        ),
         ({"handed_over": False, "leader": 0, "view": 5}, "no other member took over in time"),
         (ConnectionRefusedError("refused"), "Is it running?"),
     ],

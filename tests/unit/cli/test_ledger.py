@@ -166,7 +166,7 @@ def test_a_running_node_is_backed_up_and_nothing_else_touches_its_folder(grounds
     verify, offline, repair, reader = grounds.refused
     for result in (verify, offline, repair):
         assert result.exit_code == 1
-        assert "the node runs" in result.stderr
+        assert "the node is running" in result.stderr
     assert reader.exit_code == 1
     assert "FORBIDDEN" in reader.stderr
     assert grounds.online["height"] >= PAYMENTS
@@ -232,7 +232,7 @@ def test_an_archive_is_verified_alone_and_with_its_ledger(grounds: Grounds, arch
     for words in (("--config", grounds.member), ("--genesis", grounds.genesis, *grounds.key)):
         said = document("verify", archive, *words)
         assert (said["sound"], said["first"], said["faults"]) == (True, 1, [])
-    assert "name its node with --config" in run("verify", archive).stderr
+    assert "specify its node with --config" in run("verify", archive).stderr
     (archive / sorted(path.name for path in archive.iterdir())[1]).unlink()
     for words in (("--config", grounds.member), (archive, "--config", grounds.member)):
         shown = run("verify", *words)
@@ -383,9 +383,9 @@ def test_two_ledgers_that_differ_leave_evidence(
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        (("verify",), "name one ledger"),
-        (("verify", "nowhere"), "holds neither a ledger nor a backup"),
-        (("verify", "DATA"), "--genesis is missing"),
+        (("verify",), "specify exactly one ledger"),
+        (("verify", "nowhere"), "does not contain a ledger, a backup"),
+        (("verify", "DATA"), "--genesis is required"),
         (
             ("verify", "DATA", "--level", "everything"),
             "--depth takes records, headers, merkle, execute",
@@ -396,7 +396,7 @@ def test_two_ledgers_that_differ_leave_evidence(
         ),
         (
             ("restore", "nowhere", "--config", "CONFIG", "--level", "records"),
-            "--depth takes merkle, execute",
+            "--depth must be merkle or execute",
         ),
     ],
 )

@@ -59,11 +59,11 @@ def test_a_folder_that_a_node_uses_is_named_so_whoever_asks(folder: Path) -> Non
     store = LevelStore(folder)
     store.write([{schema.FINAL: bytes(40)}])
     place = Place(folder, lab.genesis, False, ())
-    with pytest.raises(OperationalError, match="the node runs"), opened(place):
+    with pytest.raises(OperationalError, match="the node is running"), opened(place):
         pytest.fail("it was opened")
     with (
         read_only(folder),
-        pytest.raises(OperationalError, match="the node runs"),
+        pytest.raises(OperationalError, match="the node is running"),
         opened(place),
     ):
         pytest.fail("it was opened")

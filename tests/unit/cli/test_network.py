@@ -146,20 +146,20 @@ def test_a_token_for_a_customers_app_is_bound_to_his_accounts(made: Path) -> Non
             ["--subject", "x", "--scope", "read:accounts", "--scope", "gateway"],
             "cannot be bound to accounts",
         ),
-        (["--subject", "x", "--scope", "read:accounts"], "takes --account with 40 hex digits"),
+        (["--subject", "x", "--scope", "read:accounts"], "--account options of 40 hex digits"),
         (
             ["--subject", "x", "--scope", "read:own", "--account", "ab" * 20],
-            "--account is for --scope read:accounts",
+            "--account requires --scope read:accounts",
         ),
         (
             ["--subject", "x", "--scope", "read:own", "--scope", "read:accounts"],
-            "leave out read:own and read:all",
+            "read:own and read:all cannot be combined",
         ),
         (
             ["--subject", "x", "--scope", "fly"],
             "--scope takes submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; got fly",
         ),
-        (["--subject", "", "--scope", "submit"], "--subject has 1 to 128 characters"),
+        (["--subject", "", "--scope", "submit"], "--subject must be 1 to 128 characters"),
         (
             ["--subject", "x", "--scope", "submit", "--participant", "bank-z"],
             "no participant 'bank-z'",
@@ -179,7 +179,7 @@ def test_a_folder_that_is_not_empty_is_never_touched(tmp_path: Path) -> None:
     for options in ([], ["--force"]):
         result = RUNNER.invoke(network_app, ["init", str(tmp_path), *options])
         assert result.exit_code == 1
-        assert "is not empty: name another folder" in result.stderr
+        assert "is not empty: specify another directory" in result.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
 
 
@@ -337,7 +337,7 @@ def test_a_name_that_no_genesis_may_have_is_refused_before_anything_is_written(
     tmp_path: Path, name: str
 ) -> None:
     result = RUNNER.invoke(network_app, ["init", str(tmp_path / "net"), "--name", name])
-    assert (result.exit_code, "characters that show" in result.stderr) == (2, True)
+    assert (result.exit_code, "printable characters" in result.stderr) == (2, True)
     assert not (tmp_path / "net").exists()
 
 

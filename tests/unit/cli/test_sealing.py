@@ -126,8 +126,8 @@ def test_a_stopped_node_goes_over_to_its_new_key(node: Path) -> None:
         open_store(node / "data", [open_key("file:keys/storage.key", node)])
     code, output = run("rekey", "--config", str(node / "node.toml"), "--wait")
     assert code == 0
-    assert f"opened by file:keys/next.key (id {wanted}) and by no other key" in output
-    assert "rows are under new data keys" in output
+    assert f"decrypted only with file:keys/next.key (id {wanted})" in output
+    assert "rows are encrypted with new data keys" in output
     store = open_store(node / "data", [open_key("file:keys/next.key", node)])
     assert dict(store.scan(b"")) == ROWS
     store.close()
@@ -139,7 +139,7 @@ def test_a_plain_folder_is_sealed_by_the_command_that_the_refusal_names(node: Pa
     store.write([ROWS])
     store.close()
     code, output = run("rekey", "--config", config)
-    assert (code, "is not sealed: see `tallystick node seal`" in output) == (1, True)
+    assert (code, "is not encrypted; see `tallystick node seal`" in output) == (1, True)
     code, output = run("run", "--config", config)
     assert code == 1
     assert f"`tallystick node seal --config {config}`" in output
@@ -150,7 +150,7 @@ def test_a_plain_folder_is_sealed_by_the_command_that_the_refusal_names(node: Pa
     assert (code, "sealed already" in output) == (1, True)
     configure(node, 'key = "file:keys/storage.key"', "")
     code, output = run("seal", "--config", config)
-    assert (code, "names no key: set key in [storage]" in output) == (1, True)
+    assert (code, "has no storage key; set `key` in [storage]" in output) == (1, True)
 
 
 async def test_a_running_node_goes_over_when_it_is_asked_and_lives_on_when_it_cannot(

@@ -116,11 +116,11 @@ def test_a_spare_has_places_of_its_own_however_the_old_configuration_is_written(
 @pytest.mark.parametrize(
     ("spare", "where", "sentence"),
     [
-        (502, "bank-b", "is there already"),
-        (1_000, "new", "cannot take the place"),
-        (1, "new", "cannot take the place"),
-        (502, "deeper/new", "must lie beside"),
-        (502, "new", r"approved for another bank; for this one: \[501\]"),
+        (502, "bank-b", "already exists"),
+        (1_000, "new", "cannot replace"),
+        (1, "new", "cannot replace"),
+        (502, "deeper/new", "must be in the same parent directory"),
+        (502, "new", r"approved for another bank; this bank's spare ids are \[501\]"),
     ],
 )
 def test_a_spare_that_cannot_be_is_refused(

@@ -85,7 +85,7 @@ def test_a_token_file_that_is_missing_is_no_silent_node(folder: Path) -> None:
     (folder / "token").unlink()
     done = run(folder)
     assert (done.exit_code, "cannot be read: No such file" in done.output) == (1, True)
-    assert "no answer" not in done.output
+    assert "no response" not in done.output
 
 
 def test_a_refusal_is_passed_on(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,15 +98,15 @@ def test_a_refusal_is_passed_on(folder: Path, monkeypatch: pytest.MonkeyPatch) -
 def test_a_silent_node_is_said_to_be_silent_and_its_last_diagnosis_is_read(folder: Path) -> None:
     done = run(folder)
     assert done.exit_code == 1
-    assert "no answer from bank-a" in done.output
-    assert "no diagnosis" in done.output
+    assert "no response from bank-a" in done.output
+    assert "no halt diagnosis" in done.output
     diagnosis = folder / "net" / "nodes" / "bank-a" / "data" / "diagnosis"
     diagnosis.mkdir(parents=True)
     (diagnosis / "halt-7.json").write_text('{"sentence": "the world failed us: fsync"}')
     done = run(folder)
-    assert "it halted last with: the world failed us: fsync" in done.output
+    assert "it last halted with: the world failed us: fsync" in done.output
     (diagnosis / "halt-7.json").write_text("[")
-    assert "no diagnosis" in run(folder).output
+    assert "no halt diagnosis" in run(folder).output
 
 
 # -- evidence list -------------------------------------------------------------------------------------------------------
@@ -181,7 +181,7 @@ def test_what_is_no_evidence_is_named_so_and_becomes_no_file(
     holding(monkeypatch, DOCUMENTS[0] | changed)
     done = listed(folder, "--out", str(folder / "found"))
     assert done.exit_code == 1
-    assert "bank-a answers with what is no evidence: " in done.output
+    assert "bank-a returned invalid evidence: " in done.output
     assert not (folder / "found").exists()
 
 
@@ -189,7 +189,7 @@ def test_a_refusal_and_a_silence_are_told_when_evidence_is_asked_for(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent = listed(folder)
-    assert (silent.exit_code, "no answer from bank-a" in silent.output) == (1, True)
+    assert (silent.exit_code, "no response from bank-a" in silent.output) == (1, True)
     answering(monkeypatch, {"code": "FORBIDDEN", "detail": "Needs the scope read:all."})
     refused = listed(folder)
     assert (refused.exit_code, "bank-a refused: FORBIDDEN" in refused.output) == (1, True)

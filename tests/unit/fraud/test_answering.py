@@ -97,7 +97,7 @@ async def test_who_sends_the_limit_four_times_at_once_is_noticed_before_the_book
     score, is_high, reasons = (await bank.notices())[position(outcomes[-1])]
     assert is_high
     assert score >= HIGH
-    assert "4 payments at or just below the limit within a day" in reasons
+    assert "4 payments at or just below the per-payment limit within 24 hours" in reasons
 
 
 async def test_payments_with_false_signatures_get_no_score_and_make_no_true_one_wait(bank):

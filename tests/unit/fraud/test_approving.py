@@ -25,7 +25,7 @@ def lines(models: Path) -> list[str]:
 def test_a_new_model_runs_in_the_shadow_until_somebody_else_approves_it(tmp_path: Path) -> None:
     assert standing(tmp_path, PEOPLE).running is None
     said(tmp_path, "made", OLD, "anna")
-    with pytest.raises(OperationalError, match="somebody else has to approve it"):
+    with pytest.raises(OperationalError, match="a different person must approve it"):
         said(tmp_path, "approved", OLD, "anna")
     now = said(tmp_path, "approved", OLD, "ben")
     assert (now.running, now.shadow) == (OLD, None)
@@ -34,13 +34,13 @@ def test_a_new_model_runs_in_the_shadow_until_somebody_else_approves_it(tmp_path
     assert said(tmp_path, "approved", NEW, "anna").running == NEW
     assert said(tmp_path, "back", "", "ben").running == OLD
     assert said(tmp_path, "back", "", "ben").running is None
-    with pytest.raises(OperationalError, match="none to go back from"):
+    with pytest.raises(OperationalError, match="nothing to roll back"):
         said(tmp_path, "back", "", "ben")
     assert standing(tmp_path, PEOPLE).running is None
 
 
 def test_nobody_approves_what_nobody_has_made_or_with_another_ones_key(tmp_path: Path) -> None:
-    with pytest.raises(OperationalError, match="nobody has signed that he made"):
+    with pytest.raises(OperationalError, match="no signed record of its author"):
         said(tmp_path, "approved", OLD, "ben")
     with pytest.raises(OperationalError, match=r"not the key of 'ben'.*anna, ben"):
         decide(tmp_path, PEOPLE, "made", OLD, "ben", STRANGER)
@@ -62,7 +62,7 @@ def test_a_decision_cannot_be_changed_left_out_moved_or_used_twice(tmp_path: Pat
     )
     for each in forged:
         (tmp_path / FILE).write_text("\n".join(each) + "\n")
-        with pytest.raises(OperationalError, match="has not signed this here"):
+        with pytest.raises(OperationalError, match="no valid signature by"):
             standing(tmp_path, PEOPLE)
 
 
@@ -91,7 +91,7 @@ def test_what_was_decided_stays_valid_when_a_key_is_replaced_and_the_old_key_dec
     with pytest.raises(OperationalError, match="line 2"):
         standing(tmp_path, later, trusted=last)
     (tmp_path / FILE).write_text(whole.splitlines()[0])
-    with pytest.raises(OperationalError, match="mistyped, or decisions were taken out"):
+    with pytest.raises(OperationalError, match="mistyped, or decisions were removed"):
         standing(tmp_path, later, trusted=last)
     (tmp_path / FILE).write_text(whole)
     said(tmp_path, "back", "", "ben")

@@ -1,6 +1,7 @@
 """`tallystick fraud`: a model from its training to the day when it counts no more."""
 
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -49,29 +50,48 @@ def test_a_model_is_made_read_approved_by_somebody_else_and_taken_back(office: P
     assert "rules alone" in card
     assert "model-labelled" in card
     assert "| supervisor | written blind | front shop |" in card
-    assert "waits for somebody to approve it; made by anna" in run(office, "models").stdout
+    assert "awaiting approval; trained by anna" in run(office, "models").stdout
 
     own = run(office, "approve", name[:8], by="anna")
     assert own.exit_code == 1
-    assert "somebody else has to approve it" in own.stderr
-    assert f"{name}: counts; made by anna" in run(office, "approve", name[:8], by="ben").stdout
-    judged = run(office, "judge", name[:8], *SMALL, "--json")
+    assert "a different person must approve it" in own.stderr
+    assert f"{name}: active; trained by anna" in run(office, "approve", name[:8], by="ben").stdout
+    judged = run(office, "evaluate", name[:8], *SMALL, "--json")
     assert {line["ranked_by"] for line in json.loads(judged.stdout)} == {
         "the model", "rules alone", "the amount",
     }  # fmt: skip
-    assert "No model is approved" in run(office, "back", by="anna").stdout
+    assert "No model is approved" in run(office, "rollback", by="anna").stdout
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "words", "by", "error"),
+    [
+        ("judge", "evaluate", ("abc",), "", "matches 0 models"),
+        ("back", "rollback", (), "ben", "nothing to roll back"),
+    ],
+)
+def test_the_old_name_of_a_command_works_without_a_warning_and_is_not_listed(
+    office: Path, old: str, new: str, words: tuple[str, ...], by: str, error: str
+) -> None:
+    before, now = (run(office, name, *words, by=by) for name in (old, new))
+    assert (before.exit_code, before.output) == (now.exit_code, now.output)
+    assert error in now.stderr
+    listing = CliRunner().invoke(fraud_app, ["--help"]).stdout
+    listed = re.findall(r"(?m)^(?:│ |  )(\w+) ", listing)
+    assert new in listed
+    assert old not in listed
 
 
 def test_a_model_that_does_not_exist_and_a_wrong_password_get_a_sentence(office: Path) -> None:
-    assert "names 0 models" in run(office, "approve", "abc", by="ben").stderr
+    assert "matches 0 models" in run(office, "approve", "abc", by="ben").stderr
     (office / "password").write_text("wrong")
-    assert "password" in run(office, "back", by="ben").stderr
+    assert "password" in run(office, "rollback", by="ben").stderr
 
 
 def test_who_may_not_sign_a_model_is_told_before_the_training(office: Path) -> None:
     (office / "anne.json").write_text((office / "anna.json").read_text())
     (office / "ben.json").write_text((office / "anna.json").read_text())
-    assert "fraud.toml knows anna, ben" in run(office, "train", *SMALL, by="anne").stderr
+    assert "listed in fraud.toml: anna, ben" in run(office, "train", *SMALL, by="anne").stderr
     assert "not the key of 'ben'" in run(office, "train", *SMALL, by="ben").stderr
     assert not (office / "models").exists()
 
@@ -86,11 +106,11 @@ def test_a_score_and_a_key_may_be_written_as_elsewhere(office: Path) -> None:
     ("text", "fault"),
     [
         ("modles = 'x'", "no setting 'modles' (but 'models')"),
-        ("[people]\nkeystore = 'score.json'", "keystore: settings stand above [people]"),
+        ("[people]\nkeystore = 'score.json'", "keystore: move these settings above the [people]"),
         ("listen = 'http://127.0.0.1:7692'", "is not HOST:PORT"),
         ("listen = '127.0..1:7692'", "is not HOST:PORT"),
-        ("notice_from = 0.75", "notice_from: wants a whole score"),
-        ("trusted_until = 'abc'", "trusted_until in fraud.toml is no decision"),
+        ("notice_from = 0.75", "notice_from: must be an integer percentage"),
+        ("trusted_until = 'abc'", "trusted_until in fraud.toml does not match any decision"),
         (f"[people]\na = '{'02' * 33}'\nb = '02 {'02' * 32}'", "the key of 'b' is not 66"),
         (f"[people]\na = '{'02' * 33}'\nb = '0x{'02' * 33}'", "two names have the same key"),
         ("[people]\nanna = '02'", "the key of 'anna' is not 66 hex digits"),
@@ -105,7 +125,7 @@ def test_a_fault_of_the_configuration_is_named(office: Path, text: str, fault: s
     assert fault in found.stderr
 
 
-@pytest.mark.parametrize("words", [("run",), ("replay",), ("judge", "abc")])
+@pytest.mark.parametrize("words", [("run",), ("replay",), ("evaluate", "abc")])
 def test_a_missing_openmp_runtime_is_reported_with_its_package(
     office: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:

@@ -202,12 +202,12 @@ def test_a_clock_that_runs_backwards_or_a_payment_that_comes_twice_stops_at_once
 
 @pytest.mark.parametrize("dumped", [b"", b"\x93\x01\x02\x03", b"PK\x03\x04"])
 def test_what_is_no_memory_is_named_as_such(dumped: bytes) -> None:
-    with pytest.raises(OperationalError, match="no memory"):
+    with pytest.raises(OperationalError, match="cannot decode the saved payment history"):
         Memory.restored(dumped)
 
 
 def test_a_memory_of_other_features_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     dumped = Memory().dump()
     monkeypatch.setattr(features, "VERSION", features.VERSION + 1)
-    with pytest.raises(OperationalError, match="is of features"):
+    with pytest.raises(OperationalError, match="has feature version"):
         Memory.restored(dumped)

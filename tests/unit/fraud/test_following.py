@@ -46,7 +46,7 @@ async def test_a_transfer_is_scored_afterwards_and_stands_on_the_list_with_its_r
     await bank.catch_up()
     _, is_high, reasons = (await bank.notices())[position(last)]
     assert is_high
-    assert "4 payments at or just below the limit within a day" in reasons
+    assert "4 payments at or just below the per-payment limit within 24 hours" in reasons
     now, _ = await bank.books.database.read(told_health)
     assert (now.height, now.model, now.is_approved) == (last.height, strict().digest.hex(), True)
 
@@ -167,11 +167,14 @@ async def test_only_an_approved_model_counts_and_only_as_it_was_approved(bank, t
     second = office.made("the second")
     (office.config.models / second / TREES).write_text("changed")
     assert counts() == (first, None)
-    assert "somebody has changed this model" in bank.stream.progress.models_fault
+    assert "the model has been modified" in bank.stream.progress.models_fault
     file = office.config.models / FILE
     whole = file.read_text()
     forged = json.loads(whole.splitlines()[1]) | {"model": second}
-    for text, fault in ((whole + json.dumps(forged), "has not signed"), ("", "taken out")):
+    for text, fault in (
+        (whole + json.dumps(forged), "no valid signature"),
+        ("", "modified or removed"),
+    ):
         file.write_text(text)
         with pytest.raises(OperationalError, match=fault):
             counts()

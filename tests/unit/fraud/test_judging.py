@@ -145,7 +145,7 @@ def test_where_the_rules_or_the_amount_win_it_is_said_in_words() -> None:
     )
     assert "| supervisor | held back | sleeper | 9 | 4 | 4 | 7 |" in text
     assert [line for line in text.splitlines() if line.startswith("- ")] == [
-        "- Supervisor, patterns held back: 20 payments of fraud are found by rules alone, 10 by the model.",
-        "- Supervisor, sleeper: of 9 cases, 4 are noticed by the model, 7 by the amount.",
+        "- Supervisor, patterns held back: 20 fraudulent payments detected by rules alone, 10 by the model.",
+        "- Supervisor, sleeper: of 9 cases, 4 detected by the model, 7 by the amount.",
     ]
-    assert "No other ranking finds more" in table_of(lines_of((10, 4), (10, 4), (8, 3)))
+    assert "No other ranking detects more" in table_of(lines_of((10, 4), (10, 4), (8, 3)))

@@ -40,7 +40,7 @@ def test_a_model_whose_files_were_changed_or_lost_is_not_used(tmp_path: Path, fi
     name = saved(tmp_path)
     path = tmp_path / name / file
     path.write_bytes(path.read_bytes() + b" ")
-    with pytest.raises(OperationalError, match="somebody has changed this model"):
+    with pytest.raises(OperationalError, match="the model has been modified"):
         load_model(tmp_path, name)
     path.unlink()
     with pytest.raises(OperationalError, match=file):
@@ -83,13 +83,13 @@ def test_the_limit_five_times_within_15_seconds_is_named_whoever_gets_it(days, p
     ]
     last = watch.take_all(five)[-1]
     assert last.score >= 7_500
-    assert "5 payments at or just below the limit within a day" in [
+    assert "5 payments at or just below the per-payment limit within 24 hours" in [
         each.text for each in last.reasons()
     ]
 
 
 def test_too_few_payments_are_said_to_be_too_few() -> None:
-    with pytest.raises(OperationalError, match="too few to learn from"):
+    with pytest.raises(OperationalError, match="not enough training data"):
         training.train(examples()[:500])
 
 
@@ -127,5 +127,5 @@ def test_trees_that_learn_go_on_where_another_process_ended() -> None:
 
 
 def test_what_are_no_trees_is_named_as_such() -> None:
-    with pytest.raises(OperationalError, match="no trees"):
+    with pytest.raises(OperationalError, match="cannot decode the saved half-space trees"):
         OnlineTrees.restored(b"\x80")

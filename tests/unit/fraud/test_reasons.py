@@ -20,14 +20,14 @@ def test_the_strongest_reason_comes_first_with_what_is_usual_beside_it() -> None
     )
     assert reasons_for(seen, weights(amount_of_usual=1, new_payees_hour=2, new_payees_month=0.5)) == (
         Reason("12 new payees within an hour; usually 1 a week"),
-        Reason("7 times the payer's usual amount"),
+        Reason("the amount is 7 times the payer's average payment"),
     )  # fmt: skip
 
 
 def test_what_speaks_against_fraud_is_no_reason() -> None:
     seen = replace(QUIET, just_below_day=5, payers_day=8)
     assert reasons_for(seen, weights(just_below_day=1, payers_day=-1)) == (
-        Reason("5 payments at or just below the limit within a day"),
+        Reason("5 payments at or just below the per-payment limit within 24 hours"),
     )
 
 

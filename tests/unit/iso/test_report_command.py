@@ -67,8 +67,8 @@ def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("words", "code", "sentence"),
     [
-        (("--day", "23.12.2026"), 2, "23.12.2026 is not a day such as 2026-12-23"),
-        (("--kind", "camt.060"), 2, "camt.060 is none of camt.052, camt.053, camt.054"),
+        (("--day", "23.12.2026"), 2, "23.12.2026 is not a date such as 2026-12-23"),
+        (("--kind", "camt.060"), 2, "camt.060 is not one of camt.052, camt.053, camt.054"),
         (("--bic", "bankdeff"), 2, "bankdeff is not a BIC"),
         (("--account", "12"), 1, "'12' is not an account (40 hex digits)"),
         (("--account", "ab" * 20), 1, f"There is no account {'ab' * 20} in the books."),

@@ -71,7 +71,7 @@ def test_a_topic_keeps_its_events_unless_somebody_names_a_time(file: Path) -> No
     file.write_text(LEAST + "keep_days = 30\n")
     assert f"retention.ms={30 * 86_400_000}" in commands(load_config(file))[0]
     file.write_text(LEAST + "keep_days = -1\n")
-    with pytest.raises(OperationalError, match="keep_days is less than 0"):
+    with pytest.raises(OperationalError, match="keep_days must not be negative"):
         load_config(file)
 
 
@@ -79,5 +79,5 @@ def test_a_value_of_another_kind_is_told_in_words_for_people(file: Path) -> None
     file.write_text('books = "books.toml"\nbrokers = "kafka:9092"\nparticipant = "bank-a"\n')
     with pytest.raises(OperationalError) as said:
         load_config(file)
-    assert 'brokers: is a list, such as ["127.0.0.1:9092"]' in str(said.value)
+    assert 'brokers: must be a list, such as ["127.0.0.1:9092"]' in str(said.value)
     assert "participant: is a whole number" in str(said.value)

@@ -157,7 +157,7 @@ async def test_books_that_were_set_back_are_waited_for_and_their_blocks_not_told
     books.height = 7
     late = relay(shelf, source=books)
     running = asyncio.create_task(late.run(once=True))
-    while "set back" not in late.progress.waits:
+    while "rolled back" not in late.progress.waits:
         await asyncio.sleep(0)
     books.height = BLOCKS
     await running
@@ -207,10 +207,10 @@ async def test_events_or_a_position_that_were_removed_are_no_silent_beginning() 
     shelf = Shelf()
     await relay(shelf).run(once=True)
     events, shelf.messages = shelf.messages, []
-    with pytest.raises(Misplaced, match=r"was removed\. To begin it anew"):
+    with pytest.raises(Misplaced, match=r"must have been deleted\. To republish"):
         await relay(shelf).run(once=True)
     shelf.messages, shelf.position = events, None
-    with pytest.raises(Misplaced, match="does not say up to where"):
+    with pytest.raises(Misplaced, match="has no position for them"):
         await relay(shelf).run(once=True)
     await relay(shelf, begin=BLOCKS).run(once=True)
     assert set(shelf.ids) == set(IDS)

@@ -40,7 +40,7 @@ async def test_books_of_another_network_are_not_published(database: Database) ->
     other = everyday().town.genesis
     await database.write(begin_books, other)
 
-    with pytest.raises(Misplaced, match="of another network"):
+    with pytest.raises(Misplaced, match="belongs to a different network"):
         await BooksSource(database, replace(other, name="another"), EVERYTHING).after(
             Place(0, 0), 10
         )

@@ -55,7 +55,7 @@ def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
     for finding in look_at_machine(tmp_path):
         if finding.about in ("memory", "swap", "overcommit"):
             assert finding.verdict is Verdict.LOOK
-            assert "could not be looked at" in finding.says
+            assert "could not be checked" in finding.says
 
 
 @pytest.mark.control("PCI 10.6.1", "`tallystick doctor` names a clock that nobody keeps")
@@ -87,7 +87,9 @@ def test_a_disk_is_judged_by_what_a_synced_write_takes(
 
 def test_the_measure_leaves_nothing_behind_and_needs_no_folder_yet(tmp_path: Path) -> None:
     found = {each.about: each for each in look_at_disk(tmp_path / "not" / "yet")}
-    assert "of 32" in found["synced writes"].says or "no disk" in found["synced writes"].says
+    assert (
+        "of 32" in found["synced writes"].says or "implausibly fast" in found["synced writes"].says
+    )
     assert list(tmp_path.iterdir()) == []
 
 
@@ -100,7 +102,7 @@ def test_who_holds_a_port_is_named(tmp_path: Path) -> None:
         "   1: 0100007F:1DB1 0100007F:1DB0 01 00000000:00000000 00:00000000 00000000     0        0 78 1\n"
     )
     (tmp_path / "12" / "fd").mkdir(parents=True)
-    assert listener(7600, tmp_path) == "a process of another user"
+    assert listener(7600, tmp_path) == "another user's process"
     (tmp_path / "12" / "fd" / "3").symlink_to("socket:[77]")
     (tmp_path / "12" / "comm").write_text("nginx\n")
     assert listener(7600, tmp_path) == "nginx (PID 12)"

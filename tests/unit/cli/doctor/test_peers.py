@@ -85,12 +85,12 @@ def test_a_bank_that_has_not_added_us_is_told_from_one_that_is_down(
     known: dict[str, Identity],
 ) -> None:
     with listening(known["peer"], known["stranger"]) as port:
-        assert "does not know this node's certificate" in asked(known, port).says
+        assert "does not accept this node's certificate" in asked(known, port).says
 
 
 def test_another_certificate_than_ours_of_it_is_named(known: dict[str, Identity]) -> None:
     with listening(known["stranger"], known["me"]) as port:
-        assert "another certificate" in asked(known, port).says
+        assert "a different certificate" in asked(known, port).says
 
 
 @pytest.mark.parametrize(("status", "says"), [(410, "a member no more"), (403, "another key")])

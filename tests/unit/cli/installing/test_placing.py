@@ -75,7 +75,7 @@ def test_a_unit_that_runs_something_else_stays(root: Path, service: Service) -> 
 
 def test_no_folder_with_others_secrets_is_given_away(root: Path, service: Service) -> None:
     (service.private[0].parent / "issuer.key").touch(mode=0o600)
-    with pytest.raises(OperationalError, match=r"issuer\.key is none of its business"):
+    with pytest.raises(OperationalError, match=r"also contains the private file issuer\.key"):
         place(service, root)
     assert set(owners(service.config.parent).values()) == {0}
 
@@ -100,7 +100,7 @@ def test_a_link_that_the_service_itself_has_made_leads_to_nobody_s_file(
     config.vote_key.symlink_to("../../../../treasure")
     assert treasure in node_service(config, "bank-a", None).private, "root's own links count"
     os.lchown(config.vote_key, UID, GID)
-    with pytest.raises(OperationalError, match=r"vote\.key is a link that is not root's"):
+    with pytest.raises(OperationalError, match=r"vote\.key is a symlink that is not owned by root"):
         place(node_service(config, "bank-a", None), root)
     assert treasure.stat().st_uid == 0
 
@@ -108,7 +108,7 @@ def test_a_link_that_the_service_itself_has_made_leads_to_nobody_s_file(
 def test_a_configuration_that_services_do_not_see_is_refused_before_anything_changes(
     service: Service,
 ) -> None:
-    with pytest.raises(OperationalError, match="/root, which services do not see"):
+    with pytest.raises(OperationalError, match="/root, which is hidden from services"):
         check_places(replace(service, config=Path("/root") / "node.toml"))
 
 

@@ -139,13 +139,13 @@ def test_the_fraud_service_writes_its_state_and_the_books_and_no_model(founded: 
 def test_no_fraud_service_is_made_that_could_change_what_was_approved(
     founded: Path, line: str
 ) -> None:
-    with pytest.raises(OperationalError, match="and so could change"):
+    with pytest.raises(OperationalError, match="could therefore modify"):
         scorer(founded, line)
 
 
 def test_a_fraud_service_without_books_is_refused(tmp_path: Path) -> None:
     (config := tmp_path / "fraud.toml").touch()
-    with pytest.raises(OperationalError, match="names no books"):
+    with pytest.raises(OperationalError, match="`books` is not set"):
         fraud_service(load_fraud(config), config, "fraud")
 
 
@@ -179,7 +179,7 @@ def test_whatever_stands_in_a_path_stays_text(member: Service, tmp_path: Path) -
 
 
 def test_a_line_break_in_a_path_begins_no_setting_of_its_own(member: Service) -> None:
-    with pytest.raises(OperationalError, match="do not show"):
+    with pytest.raises(OperationalError, match="non-printable"):
         _ = replace(member, writable=(Path("/a\nUser=root"),)).text
     with pytest.raises(OperationalError):
         argument("a\nb")

@@ -147,7 +147,7 @@ def test_another_key_under_a_known_id_is_for_people(network: Path) -> None:
     assert run("add-peer", first, "--config", config_of(network)).exit_code == 0
     done = run("add-peer", second, "--config", config_of(network))
     assert done.exit_code == 1
-    assert "another key" in done.output
+    assert "a different key" in done.output
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_what_cannot_join_is_told_and_leaves_nothing(
 def test_an_address_that_is_none_reaches_no_configuration(network: Path, host: str) -> None:
     done = prepared(network, f"--host={host}")
     assert done.exit_code == 1
-    assert "no place to reach a node at" in done.output
+    assert "not a valid node address" in done.output
 
 
 def test_names_stay_text_in_toml(network: Path) -> None:
@@ -199,7 +199,7 @@ def test_an_invitation_whose_keys_were_changed_on_the_way_is_refused(network: Pa
     file.write_text(json.dumps(document))
     done = run("prepare", file, "--id", 8, "--name", "bank-c", "--host", "192.0.2.8", "--folder", network / "new")  # fmt: skip
     assert done.exit_code == 1
-    assert "somebody has changed it" in done.output
+    assert "the invitation has been modified" in done.output
 
 
 def test_a_node_that_listens_everywhere_must_say_where_it_is_reached(network: Path) -> None:

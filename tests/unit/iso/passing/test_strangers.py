@@ -121,7 +121,7 @@ async def test_a_hub_that_has_moved_is_called_only_after_a_person_has_agreed(tow
 async def test_a_hub_without_a_card_and_one_that_does_not_answer_may_be_tried_again(town, tmp_path):
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (end,) = await alder.passing.hand_over(CEDAR, [payment_of(town)])
-        why = "the hub of bank 4 is not known: ask that bank for its card, then `tallystick iso know FILE`"
+        why = "the hub of bank 4 is not known: ask that bank for its card, then `tallystick iso trust FILE`"
         assert end == NotHanded("", why)
         await birch.runner.cleanup()
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
