@@ -80,5 +80,8 @@ def rewrite(connection: Connection, tables: Sequence[Table], lock_timeout_ms: in
             connection.exec_driver_sql(f"VACUUM FULL {table.name}")
             drop_statistics(connection, list(table.c))
             connection.exec_driver_sql(f"ANALYZE {table.name}")
+        # Deleted statistics are dead tuples too. The server skips this for a role that does not own
+        # the database.
+        connection.exec_driver_sql("VACUUM FULL pg_catalog.pg_statistic")
     finally:
         connection.exec_driver_sql("RESET lock_timeout")

@@ -89,6 +89,24 @@ def test_postgresql_statistics_of_format_1_and_of_erased_people_are_deleted(serv
     assert not any(each.hex() in statistics() for each in remains)
 
 
+def test_deleted_statistics_do_not_stay_in_the_catalog_file(server, postgres):
+    vault, _, database = postgres
+    people = [(bytes([n]) * 16, bytes([n]) * 16, bytes([n]) * 32) for n in (1, 2)]
+    marks = [("name:erika mustermann", people[0][0]), ("name:max muster", people[1][0])]
+    write_format_1(vault.keys, b"secret", people, marks)
+    server.sql("analyze marks", database)
+
+    def catalog() -> bytes:
+        server.sql("checkpoint", database)
+        path = server.sql("select pg_relation_filepath('pg_statistic')", database)
+        return (server.folder / "data" / path).read_bytes()
+
+    assert b"mustermann" in catalog()
+    vault.begin(b"secret")
+    vault.scrub()
+    assert b"mustermann" not in catalog()
+
+
 def test_an_open_snapshot_fails_the_scrub_until_it_ends(server, postgres):
     vault, url, database = postgres
     vault.begin()
