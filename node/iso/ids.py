@@ -51,10 +51,17 @@ def key_of(message: Message) -> bytes:
     uetr = uetr_in(message)
     if uetr is not None:
         return payment_id(message.name, uetr)
-    if isinstance(content := message.content, Initiation):
-        account = debited_account(content) or ""
-        return _key("pain.001", account, content.message_id, message.order)
+    if isinstance(message.content, Initiation):
+        return file_key_of(message, message.order)
     return _key(message.name, *_sender(message), message.order)
+
+
+def file_key_of(message: Message, order: int = 0) -> bytes:
+    """Return the key of the pain.001 that a message belongs to, or of an order in it."""
+    content = message.content
+    if not isinstance(content, Initiation):
+        broken("only a pain.001 has a file key", name=message.name)
+    return _key("pain.001", debited_account(content) or "", content.message_id, order)
 
 
 def debited_account(orders: Initiation) -> str | None:

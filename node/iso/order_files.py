@@ -24,6 +24,8 @@ REUSED_ID_TEXT: Final = (
     " nothing in this one is paid. Send new orders under a new MsgId."
 )
 
+_HALF_BYTES: Final = 16
+
 Known = dict[bytes, tuple[store.Row, Message]]
 """Stored messages by their keys."""
 
@@ -36,22 +38,34 @@ def is_summary(message: Message) -> bool:
 def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
     """Replace the end of each pain.001 with one summary for each account that it debits.
 
-    A summary's content hash covers the orders in their sequence, but not the group header.
+    The first half of a summary's content hash covers the orders in their sequence, but not the
+    group header. The second half is `amounts_hash`.
     """
-    digest, batches = sha256(), dict[str | None, Batch]()
+    digest, amounts, batches = sha256(), sha256(), dict[str | None, Batch]()
     for message in messages:
         content = message.content
         if not isinstance(content, Initiation):
             yield message
         elif message.order:
             digest.update(said_in(message))
+            amount = content.batches[0].orders[0].amount
+            amounts.update(f"{amount.minor} {amount.currency};".encode())
             batches[debited_account(content)] = replace(content.batches[0], orders=())
             yield message
         else:
+            both = digest.digest()[:_HALF_BYTES] + amounts.digest()[:_HALF_BYTES]
             for batch in batches.values():
                 summary = replace(content, batches=(batch,))
-                yield replace(message, content=summary, hash_of_parts=digest.digest())
-            digest, batches = sha256(), {}
+                yield replace(message, content=summary, hash_of_parts=both)
+            digest, amounts, batches = sha256(), sha256(), {}
+
+
+def amounts_hash(summary: Message) -> bytes:
+    """Return 16 bytes that cover only the amounts of a file's orders, in their sequence.
+
+    The ledger stores this value permanently, so its definition must not change.
+    """
+    return summary.content_hash[_HALF_BYTES:]
 
 
 class LegacyOrders:

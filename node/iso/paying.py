@@ -30,6 +30,7 @@ from tallystick.node.iso import store
 from tallystick.node.iso.amounts import amount_of
 from tallystick.node.iso.bank_codes import is_same_bank
 from tallystick.node.iso.booked_payments import Booked
+from tallystick.node.iso.file_claims import FileClaims
 from tallystick.node.iso.forwarding import transfer_of
 from tallystick.node.iso.ids import keys_of
 from tallystick.node.iso.paid_before import TOGETHER, Earlier, PaidBefore, verdict_on
@@ -119,6 +120,7 @@ class Ledger:
     refusals: Refusals
     returns: Returns
     signing: Signing
+    claims: FileClaims
 
 
 class Paying:
@@ -174,7 +176,9 @@ class Paying:
                 signed.append((row, message))
         if known:
             yield await self._verdicts(known, used)
-        by_bank, refusals = await self._routed(fresh)
+        if blocked := await self._ledger.claims.claim(fresh):
+            yield blocked
+        by_bank, refusals = await self._routed([it for it in fresh if it[0].number not in blocked])
         reports = asyncio.Queue[Verdicts | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.

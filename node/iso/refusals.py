@@ -13,7 +13,7 @@ from typing import Final
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reasons import RejectReason
 from tallystick.node.iso.paid_before import Earlier, PaidBefore, unknown
-from tallystick.node.iso.verdicts import RECALLED, Verdict, refusal_note
+from tallystick.node.iso.verdicts import RECALLED, Verdict, refusal_note, rejected
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.markers import marker
 from tallystick.wallet.core.outcomes import Interim, Rejected
@@ -42,16 +42,29 @@ class Refusals:
             asked_ms: The time just before that lookup. Deadlines count from it, so that the ledger
                 still reserves any id that was used since.
         """
-        if not refusals:
+        notes = {id_: refusal_note(verdict) for id_, verdict in refusals.items()}
+        return await self._mark(notes, asked_ms, refusals)
+
+    async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, Earlier]:
+        """Use up the unused ids with these notes, and return the transaction that has each id."""
+        asked_ms = self._wallet.now_ms()
+        used = await self._before.among(list(notes))
+        unused = {id_: note for id_, note in notes.items() if id_ not in used}
+        return used | await self._mark(unused, asked_ms, {})
+
+    async def _mark(
+        self, notes: Mapping[bytes, bytes], asked_ms: int, verdicts: Mapping[bytes, Verdict]
+    ) -> dict[bytes, Earlier]:
+        if not notes:
             return {}
-        markers = await asyncio.to_thread(self._markers, refusals, asked_ms)
+        markers = await asyncio.to_thread(self._markers, notes, asked_ms)
         ends = await self._wallet.submit_many(markers, timeout_s=RECORD_S)
         found: dict[bytes, Earlier] = {}
         taken = []
-        for (id_, verdict), end in zip(refusals.items(), ends, strict=True):
+        for (id_, note), end in zip(notes.items(), ends, strict=True):
             reason = end.reason if isinstance(end, Rejected) else None
             if reason is RejectReason.SAME_ACCOUNT:
-                found[id_] = Earlier(verdict, note=refusal_note(verdict))
+                found[id_] = Earlier(verdicts.get(id_) or rejected(reason), note=note)
                 continue
             why = end.sentence if isinstance(end, WalletError) else str(end)
             found[id_] = unknown(f"The ledger has not confirmed the payment's status: {why}")
@@ -78,7 +91,7 @@ class Refusals:
                 await wallet.cancel(held, timeout_s=RECORD_S)
         return (await self._before.among([id_])).get(id_, earlier)
 
-    def _markers(self, refusals: Mapping[bytes, Verdict], asked_ms: int) -> list[Signed]:
+    def _markers(self, notes: Mapping[bytes, bytes], asked_ms: int) -> list[Signed]:
         wallet = self._wallet
         asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
         drafts = (
@@ -86,12 +99,12 @@ class Refusals:
                 wallet.terms,
                 account=wallet.account,
                 id_=PaymentId(id_),
-                note=refusal_note(verdict),
+                note=note,
                 asset=asset,
                 amount_minor=1,
                 now_ms=asked_ms,
                 valid_for_ms=self._valid_for_ms,
             )
-            for id_, verdict in refusals.items()
+            for id_, note in notes.items()
         )
         return [wallet.sign(draft) for draft in drafts]

@@ -40,6 +40,7 @@ from tallystick.node.iso.answering import Answers
 from tallystick.node.iso.api import VOICE, ApiParts, make_iso_app
 from tallystick.node.iso.asking import Asking
 from tallystick.node.iso.config import IsoConfig
+from tallystick.node.iso.file_claims import FileClaims
 from tallystick.node.iso.identity import identify
 from tallystick.node.iso.inbox import Inbox
 from tallystick.node.iso.knowing import StoredMessages
@@ -148,7 +149,7 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         genesis = wallet.network.genesis
         await write_once_up(database, prepare_store, vault, genesis)
         books, by = Books(database, genesis), _writer(config)
-        ledger = _ledger(config, wallet, books)
+        ledger = _ledger(config, wallet, books, vault)
         bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
         between = None
         if config.hand_over:
@@ -171,7 +172,7 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         asking = Asking(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
         parts = Parts(database, vault, paying, answers, asking, now_ms)
         working = Working(parts, config.open_after_s * 1_000)
-        intake = Intake(database, vault, now_ms, zone)
+        intake = Intake(database, vault, now_ms, zone, ledger.claims.reused)
         await intake.begin()
         await answers.begin()
         inbox = Inbox(config.folder / "in", intake, answers, working.call)
@@ -223,7 +224,7 @@ def _writer(config: IsoConfig) -> Writer:
     )
 
 
-def _ledger(config: IsoConfig, wallet: Wallet, books: Books) -> Ledger:
+def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Ledger:
     """Set up the operations on the ledger. `OperationalError` if a validity is too long."""
     validity_ms = wallet.terms.max_validity_ms
     valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
@@ -233,12 +234,14 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books) -> Ledger:
         raise OperationalError(f"hold_for_s: this network allows at most {longest_ms // 1_000}")
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
     before = PaidBefore(wallet, books)
+    refusals = Refusals(wallet, before, valid_for_ms)
     return Ledger(
         wallet,
         before,
-        Refusals(wallet, before, valid_for_ms),
+        refusals,
         Returns(wallet, before),
         Signing(wallet, valid_for_ms, hold_for_ms),
+        FileClaims(before, refusals, books.database, vault),
     )
 
 

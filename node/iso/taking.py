@@ -5,7 +5,7 @@ UETR is refused by itself. Decided here: which messages are new. Not here: what 
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, tzinfo
 from itertools import islice
@@ -17,7 +17,7 @@ from tallystick.network.iso20022.messages import Message, read_in_parts
 from tallystick.node.books.database import Database
 from tallystick.node.iso import store
 from tallystick.node.iso.dates import FUTURE_DATE, too_early
-from tallystick.node.iso.ids import key_of_other_content, said_in
+from tallystick.node.iso.ids import key_of, key_of_other_content, said_in
 from tallystick.node.iso.order_files import (
     REUSED_ID,
     REUSED_ID_TEXT,
@@ -80,9 +80,20 @@ class Intake:
     """Takes one file at a time: two that hold the same message would not know of each other."""
 
     def __init__(
-        self, database: Database, vault: Vault, now_ms: Callable[[], int], zone: tzinfo
+        self,
+        database: Database,
+        vault: Vault,
+        now_ms: Callable[[], int],
+        zone: tzinfo,
+        reused: Callable[[Sequence[Message]], Awaitable[Message | None]] | None = None,
     ) -> None:
-        """`zone`: in which the network's days begin."""
+        """Set up the intake.
+
+        Args:
+            zone: The time zone in which the network's days begin.
+            reused: Checks the files that the store lacks against the ledger (`FileClaims.reused`).
+        """
+        self._reused = reused
         self._database = database
         self._vault = vault
         self._now_ms = now_ms
@@ -128,6 +139,9 @@ class Intake:
                     raise _reused_id(summary)
             keys = {each.key for each in new}
             known = await self._known(keys)
+            files = [it for it in some if is_summary(it) and key_of(it) not in known]
+            if files and self._reused is not None and (file := await self._reused(files)):
+                raise _reused_id(file)
             if known or len(keys) < len(some):
                 new = await asyncio.to_thread(_sorted, new, some, known, taken)
                 others = await self._known({each.key for each in new} - keys)

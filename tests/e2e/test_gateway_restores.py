@@ -1,6 +1,7 @@
 """A gateway is killed at each step of an order's life, and its store is restored to each earlier
 step. The order keeps one final status, and money moves once if that is ACSC and never otherwise."""
 
+import re
 import shutil
 import sqlite3
 import uuid
@@ -17,6 +18,7 @@ from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.node.iso import store
 from tallystick.node.iso.ids import legacy_key_of, payment_id
+from tallystick.node.iso.paid_before import PaidBefore, unknown
 from tallystick.node.iso.routing import Destinations
 from tallystick.node.iso.verdicts import OPEN, Verdict, refused
 from tallystick.testing import RunningNetwork, running_network
@@ -238,3 +240,45 @@ async def test_an_order_that_an_earlier_release_paid_under_its_former_id_is_not_
         balance = await received(net)
         assert await hub.answers(file) == ["ACSC"] * 2
         assert await received(net) == balance
+
+
+def customer_file(message_id: str, *amounts: str) -> str:
+    """Return a pain.001 with one order without a UETR for each amount."""
+    file = message("", "pain.001.001.09").replace("M-1", message_id)
+    first, *_ = orders = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)
+    first = first.replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    new = "".join(re.sub(r'(Ccy="EUR">)[0-9.]+', rf"\g<1>{each}", first) for each in amounts)
+    file = re.sub("<CtrlSum>.*?</CtrlSum>", "", file.replace("".join(orders), new))
+    return re.sub("<NbOfTxs>[0-9]+<", f"<NbOfTxs>{len(amounts)}<", file)
+
+
+@pytest.mark.parametrize("amounts", [("1.00", "2.00", "4.00"), ("4.00", "1.00", "2.00"), ("1.00",)])
+async def test_a_reused_msgid_is_rejected_after_a_restore(net, office, amounts):
+    empty, id_, balance = back_up(office), uuid.uuid4().hex, await received(net)
+    first, second = customer_file(id_, "1.00", "2.00"), customer_file(id_, *amounts)
+    async with running(office) as hub:
+        assert await hub.answers(first) == ["ACSC"] * 2
+    restore(empty)
+    async with running(office) as hub:
+        assert (await hub.hub.inbox._intake.take([second.encode()])).bad.reason == "DU01"
+        later = re.sub("<CreDtTm>[^<]*", "<CreDtTm>2026-01-02T03:04:05Z", first)
+        assert await hub.answers(later) == ["ACSC"] * 2
+    assert await received(net) == balance + 3_00
+
+
+async def test_a_reused_msgid_that_is_accepted_while_the_nodes_are_down_pays_nothing(
+    net, office, monkeypatch
+):
+    async def unreachable(_, ids):
+        return dict.fromkeys(ids, unknown("No node responds."))
+
+    empty, id_, balance = back_up(office), uuid.uuid4().hex, await received(net)
+    async with running(office) as hub:
+        assert await hub.answers(customer_file(id_, "1.00")) == ["ACSC"]
+    restore(empty)
+    async with running(office) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(PaidBefore, "among", unreachable)
+            assert await hub.answers(customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
+        assert await hub.work() == ["RJCT AM05"] * 2
+    assert await received(net) == balance + 1_00
