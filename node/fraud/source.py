@@ -27,6 +27,8 @@ BEFORE_ALL: Final = -1
 _ISSUE: Final = NUMBER_OF[Issue]
 _STRANGERS: Final = [reason.number for reason in UNAUTHORISED]
 """Why a payment failed that its payer never signed: nobody may write into another one's past."""
+_SELF_TRANSFER: Final = RejectReason.SAME_ACCOUNT.number
+"""The ISO 20022 gateway records decisions as self-transfers. They are not attempts to pay."""
 _NO_ASSET: Final = RejectReason.UNKNOWN_ASSET.number
 """Such a payment stays left out when its asset is founded later: else a replay would see more than the stream did."""
 _CAP: Final = 1
@@ -73,7 +75,7 @@ def payments_after(look: Look, position: int, payments_max: int) -> Read:
             rows.position <= newest,
             rows.kind != _ISSUE,
             is_known(payments),
-            rows.reason.not_in([*_STRANGERS, _NO_ASSET]),
+            rows.reason.not_in([*_STRANGERS, _NO_ASSET, _SELF_TRANSFER]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),
         )

@@ -84,7 +84,9 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.SAME_ACCOUNT: Advice(
             "Payer and receiver are the same account",
-            "Nothing needs to be paid. If another receiver was meant, correct the account and pay again under a new id.",
+            "No money moved. The ISO 20022 gateway records rejections, recalls, returns and customer"
+            " files this way; those need no action. If you meant to pay another receiver, correct"
+            " the account and pay again under a new id.",
         ),
         RejectReason.NOT_PERMITTED: Advice(
             "This account may not do that", "Use your bank's root account for it."

@@ -25,6 +25,7 @@ def lived() -> WaitingTown:
         town.pays(Holder(alice.account, alice.bank, bob.key), bob, 1_11),
         town.pays(alice, bob, 2_22, "XYZ"),
         town.pays(alice, bob, 10**15),
+        town.pays(alice, alice, 4_44),
         town.issues(alice, 5_00),
     )
     now = next(
@@ -61,6 +62,10 @@ def test_the_books_tell_every_payment_once_and_how_it_went(ask: Ask) -> None:
 
 def test_nobody_writes_into_the_past_of_an_account_whose_keys_he_lacks(ask: Ask) -> None:
     assert 1_11 not in [each.amount_minor for each in read(ask)]
+
+
+def test_a_self_transfer_is_not_an_attempt_to_pay(ask: Ask) -> None:
+    assert 4_44 not in [each.amount_minor for each in read(ask)]
 
 
 def test_each_payment_comes_with_the_limit_that_held_for_it(ask: Ask) -> None:
