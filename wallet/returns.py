@@ -7,20 +7,17 @@ payment's next refund id, so a concurrent refund cannot miss it.
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from tallystick.network.proofs.payment import uetr_of
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.markers import RETURN_PREFIX, note_of
+from tallystick.wallet.core.markers import note_of, return_id_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
-from tallystick.wallet.errors import Archived, Denied, NotFound
+from tallystick.wallet.errors import Archived, Denied, NotFound, NotTaken, Unreachable
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.settling_requests import Settling
 from tallystick.wallet.used_ids import NoOutcome
-
-_BANK_TRANSFER_PREFIX: Final = b"pacs.009".ljust(16, b"\0")
 
 
 class Returned(NamedTuple):
@@ -40,11 +37,12 @@ async def returned(
         used: The outcomes under all used refund ids of the payment.
 
     Raises:
-        Unreachable: The nodes cannot say whether a return exists.
+        Unreachable: Neither the nodes nor the books service can say whether a return exists.
+        NotTaken: With NOT_READY, if only the books service can say, and it is behind.
     """
-    if uetr_of(payment.id) is None and not payment.id.startswith(_BANK_TRANSFER_PREFIX):
+    id_ = return_id_of(payment.id)
+    if id_ is None:
         return Returned()
-    id_ = PaymentId(RETURN_PREFIX + payment.id[16:])
     own = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
     if not isinstance(own, NoOutcome):
         return _amount(own, payment)
@@ -52,14 +50,32 @@ async def returned(
     reserved = [it.amount_minor or 0 for it in markers if _note(it) == id_]
     if reserved:
         return Returned(pending_minor=max(reserved))
-    # The bank may have returned the payment from its root account. A token that is bound to
-    # this account cannot see that.
-    with suppress(Denied, NotFound, Archived):
+    proven = await _from_root_account(wallet, payment, id_)
+    if proven is not None and any(proven):
+        return proven
+    if not wallet.books.known:
+        return Returned()
+    try:
+        found = await wallet.books.returned(wallet.account, payment.place)
+    except (Denied, NotFound):  # a token that may only submit, or books of an earlier release
+        return Returned()
+    except (Unreachable, NotTaken):
+        if proven is None:
+            raise
+        return proven
+    return Returned(int(found.settled_minor), int(found.pending_minor))
+
+
+async def _from_root_account(wallet: Settling, payment: Entry, id_: PaymentId) -> Returned | None:
+    """Return what the bank has returned from its root account; None if the token cannot tell."""
+    with suppress(Denied, Archived):
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
         root = wallet.terms.root_account(bank)
-        if root != wallet.account:
-            return _amount(await wallet.reader.resolve(root, id_, None), payment)
-    return Returned()
+        with suppress(NotFound):
+            if root != wallet.account:
+                return _amount(await wallet.reader.resolve(root, id_, None), payment)
+        return Returned()
+    return None
 
 
 def _note(outcome: Rejected) -> bytes:

@@ -24,7 +24,8 @@ from tallystick.node.iso.paying import Paying
 from tallystick.node.iso.returns import Returns
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import RefundTooLarge
+from tallystick.wallet.errors import RefundTooLarge, Unreachable
+from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.refunding import refunded_minor
 from tallystick.wallet.signers import LocalSigner
@@ -209,8 +210,62 @@ async def test_a_payment_to_a_customers_account_is_not_refunded_and_returned(net
         assert await hub.answers(message(first, RETURN, "50.00")) == ["RJCT AM09"]
         payment = await incoming(net, customer, second)
         assert await hub.answers(message(second, RETURN, "50.00")) == ["ACSC"]
+        for wallet in (customer, shop):
+            with pytest.raises(RefundTooLarge):
+                await wallet.refund(payment)
+
+
+@pytest.mark.parametrize(("end", "returned_minor"), [("let_go", 150_00), ("deny", 0)])
+async def test_a_bound_token_counts_the_banks_held_and_partial_return(
+    net, reviewer, office, books, uetr, end, returned_minor
+):
+    key = LocalSigner.generate()
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
+    bound = await asyncio.to_thread(bound_token, net, account, "submit")
+    their_reviewer = await asyncio.to_thread(net.open_account, "bank-b", key)
+    async with (
+        running(office, books=books, may_wait=True) as hub,
+        net.wallet("bank-a") as bank,
+        net.wallet("bank-a", reviewer, REVIEWER) as officer,
+        net.wallet("bank-b") as payer,
+        net.wallet("bank-b", their_reviewer, key) as their_officer,
+        Wallet.connect(net.file, key, account, bound) as shop,
+    ):
+        assert await payer.appoint([their_reviewer])
+        id_ = payment_id("pacs.008", uetr)
+        await payer.pay(account, "200.00", "EUR", id=id_, may_wait=True)
+        assert await their_officer.let_go(await payer.resolve(payer.account, id_))
+        await indexed(net)
+        (payment,) = await shop.history(limit=1)
+        assert await hub.answers(message(uetr, RETURN, "150.00")) == ["PDNG"]
+        assert await refunded_minor(shop, payment, None) == (0, 150_00)
+        held = await bank.resolve(bank.account, payment_id("pacs.004", uetr))
+        assert await getattr(officer, end)(held)
+        assert await hub.work() == ["ACSC" if returned_minor else "RJCT FR01"]
+        assert await refunded_minor(shop, payment, None) == (returned_minor, 0)
         with pytest.raises(RefundTooLarge):
-            await customer.refund(payment)
+            await shop.refund(payment, shop.terms.text(200_01 - returned_minor, "EUR"))
+        assert await shop.refund(payment, "50.00")
+
+
+async def test_a_bound_token_does_not_refund_while_it_cannot_check_for_a_return(
+    net, uetr, monkeypatch
+):
+    async def down(*_):
+        raise Unreachable("The books service is down.")
+
+    key = LocalSigner.generate()
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
+    bound = await asyncio.to_thread(bound_token, net, account, "submit")
+    monkeypatch.setattr(BooksClient, "returned", down)
+    async with (
+        net.wallet("bank-a", account, key) as customer,
+        Wallet.connect(net.file, key, account, bound) as shop,
+    ):
+        payment = await incoming(net, shop, uetr)
+        with pytest.raises(Unreachable):
+            await shop.refund(payment)
+        assert await customer.refund(payment)
 
 
 async def test_a_return_that_came_in_is_not_returned(net, office, books, uetr):

@@ -168,6 +168,8 @@ BOOKS_API = {
         "GET /v1/payments/{account}/{id}",
         "GET /v1/receipts/{account}/{id}",
     ),
+    # The account did not receive the payment at this position.
+    "GET /v1/accounts/{account}/returns/{place}": allow(OWNERS, 404),
     **rows(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),
     "GET /v1/accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
     "PUT /v1/accounts/{account}/proofs": allow(OWN_BANK | SUPERVISORS),

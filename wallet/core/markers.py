@@ -7,12 +7,21 @@ gets it. Its `payload_root` is a note that says why the id was used.
 
 from typing import Final
 
+from tallystick.network.proofs.payment import uetr_of
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.wallet.core.build import Terms, envelope_of
 
 RETURN_PREFIX: Final = b"pacs.004".ljust(16, b"\0")
 """The first half of the id of an ISO 20022 return. The second half is the payment's UETR."""
+_BANK_TRANSFER_PREFIX: Final = b"pacs.009".ljust(16, b"\0")
+
+
+def return_id_of(id_: bytes) -> PaymentId | None:
+    """Return the id of the pacs.004 that returns a payment, or None if it has no UETR."""
+    if uetr_of(id_) is None and not id_.startswith(_BANK_TRANSFER_PREFIX):
+        return None
+    return PaymentId(RETURN_PREFIX + id_[16:])
 
 
 def marker(

@@ -49,6 +49,7 @@ from tallystick.wallet.history.entries import (
 from tallystick.wallet.history.lines import decode_line
 from tallystick.wallet.history.proving import check_period, proven
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
+from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.node_reader import Reader
 
 if TYPE_CHECKING:
@@ -164,6 +165,11 @@ class Asking:
             if page.next is None or not lines:
                 return RequestPayments(tuple(entries), page.processing, page.as_of)
             after = page.next
+
+    async def returned(self, account: "AccountId", place: str, reached: int) -> ReturnedAnswer:
+        """Return what the bank has returned of an incoming payment, as of block `reached` or later."""
+        path = f"/v1/accounts/{account.hex()}/returns/{place}"
+        return await self._get(path, {}, ReturnedAnswer, reached)
 
     async def _with_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
         """The same lines, each with the receipt of its place."""

@@ -18,6 +18,7 @@ from tallystick.wallet.history.listening import Listening
 from tallystick.wallet.history.orders import Orders
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.request_payments import RequestPayments
+from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.history.saving import save
 from tallystick.wallet.network_file import EndpointEntry
 from tallystick.wallet.node_reader import Reader
@@ -105,6 +106,11 @@ class BooksClient:
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         found = await self._asking.request_payments(account, commitment, receipts, reached)
         return replace(found, entries=tuple(map(self.orders.named, found.entries)))
+
+    async def returned(self, account: "AccountId", place: str) -> ReturnedAnswer:
+        """Return what the bank has returned of an incoming payment, as of the nodes' height."""
+        reached = await self._nodes.height(self._endpoints.patience.answer_s)
+        return await self._asking.returned(account, place, reached)
 
     async def cases(self) -> tuple[CaseAnswer, ...]:
         """See `Asking.cases`."""

@@ -18,6 +18,7 @@ from tallystick.node.books.api.notices_routes import NOTICES_ROUTES
 from tallystick.node.books.api.parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
 from tallystick.node.books.api.payees_routes import PAYEES_ROUTES
 from tallystick.node.books.api.requests_routes import REQUESTS_ROUTES
+from tallystick.node.books.api.returns_routes import RETURNS_ROUTES
 from tallystick.node.books.api.table_files import WORKBOOK
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
@@ -286,6 +287,7 @@ ROUTES: tuple[Route, ...] = (
     *NOTICES_ROUTES,
     *PAYEES_ROUTES,
     *REQUESTS_ROUTES,
+    *RETURNS_ROUTES,
 )
 
 _PLACE = "^[0-9]{1,13}-[0-9]{1,7}$"
