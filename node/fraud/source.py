@@ -1,4 +1,6 @@
-"""Reads payments from the books' database in ledger order, as features know them, each with the limit that held for it. Nothing is written."""
+"""Reads payments from the books database in ledger order, each with the limit that applied to it.
+This module never writes.
+"""
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -26,37 +28,41 @@ BEFORE_ALL: Final = -1
 
 _ISSUE: Final = NUMBER_OF[Issue]
 _STRANGERS: Final = [reason.number for reason in UNAUTHORISED]
-"""Why a payment failed that its payer never signed: nobody may write into another one's past."""
+"""Rejection reasons for payments that the payer did not authorize. These are skipped, so that an
+attacker cannot alter another account's history.
+"""
 _SELF_TRANSFER: Final = RejectReason.SAME_ACCOUNT.number
 """The ISO 20022 gateway records decisions as self-transfers. They are not attempts to pay."""
 _NO_ASSET: Final = RejectReason.UNKNOWN_ASSET.number
-"""Such a payment stays left out when its asset is founded later: else a replay would see more than the stream did."""
+"""Payments in an unknown asset stay excluded even if the asset is created later. Otherwise a replay
+would see more payments than the live service did.
+"""
 _CAP: Final = 1
-"""R01: what one payment may carry."""
+"""The number of rule R01, the per-payment limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Some payments in ledger order."""
+    """A batch of payments in ledger order."""
 
     payments: Sequence[Seen]
     until: int
-    """There are no others up to this position."""
+    """The batch is complete up to this position."""
     as_of: AsOf
-    """The newest block of the books."""
+    """The latest block in the books database."""
     caps: Mapping[tuple[str, int], int]
-    """What one payment may carry in the next block, by asset and tier."""
+    """The per-payment limits for the next block, by asset and tier."""
     changed: int
-    """The position of the newest change: after another one, accounts may have other tiers."""
+    """Position of the latest ledger change. When it advances, account tiers may have changed."""
 
     @property
     def is_level(self) -> bool:
-        """Whether that was all."""
+        """Whether the batch reaches the end of the latest block."""
         return self.until >= last_of(self.as_of.height)
 
 
 def payments_after(look: Look, position: int, payments_max: int) -> Read:
-    """Return the next payments behind a position, `payments_max` at most."""
+    """Return up to `payments_max` payments after `position`."""
     payments, blocks = look.tables.payments, look.tables.blocks
     payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
     assets, rows, newest = look.tables.assets, payments.c, last_of(look.as_of.height)
@@ -95,13 +101,15 @@ def payments_after(look: Look, position: int, payments_max: int) -> Read:
 
 
 def news_after(look: Look, position: int, payments_max: int) -> Read | None:
-    """As `payments_after`, or None, for a tenth of the work, if no block has come since."""
+    """Return the next payments like `payments_after`, or None, at a tenth of the cost, if there is
+    no new block.
+    """
     is_all = position >= last_of(look.as_of.height)
     return None if is_all else payments_after(look, position, payments_max)
 
 
 async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequence[Seen]]:
-    """Yield all payments that the books know, so many at a time."""
+    """Yield all payments in the books database, in batches of up to `payments_max`."""
     until = BEFORE_ALL
     while True:
         read = await books.ask(payments_after, until, payments_max)
@@ -112,14 +120,14 @@ async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequenc
 
 
 class Payer(NamedTuple):
-    """Where an account stands now."""
+    """An account's current bank and tier."""
 
     bank: int
     tier: int
 
 
 def payers(look: Look, wanted: Collection[bytes]) -> dict[bytes, Payer]:
-    """Return those of these accounts that the books know."""
+    """Return the bank and tier of each account in `wanted` that exists in the books database."""
     accounts = look.tables.accounts.c
     rows = look.connection.execute(
         select(accounts.account, accounts.participant, accounts.tier).where(
@@ -132,7 +140,9 @@ def payers(look: Look, wanted: Collection[bytes]) -> dict[bytes, Payer]:
 def _tier_then(
     look: Look, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
-    """The payer's tier when he paid: what it was before the first change since."""
+    """Return a SQL expression for the payer's tier at the time of the payment: the value before the
+    first later change.
+    """
     tiers = look.tables.tiers.c
     before = (
         select(tiers.before)
@@ -148,7 +158,7 @@ def _tier_then(
 def _caps(
     limits_at: Callable[[int], tuple[Limit, ...]],
 ) -> Callable[[int], dict[tuple[str, int], int]]:
-    """Return a function that tells, for a height, what one payment may carry by asset and tier."""
+    """Return a function that maps a height to the per-payment limits by asset and tier."""
 
     @lru_cache(maxsize=2)
     def caps(height: int) -> dict[tuple[str, int], int]:
@@ -162,7 +172,9 @@ def _caps(
 
 
 def _went(status: int, cause: int) -> Went | None:
-    """Return what an outcome means; None: no money moved, and nobody asked for anything anew."""
+    """Classify a payment outcome, or return None if it neither moved funds nor was a new payment
+    attempt.
+    """
     if cause != Cause.TRANSACTION:
         return Went.LET_GO if status == Status.SETTLED else None
     if status == Status.SETTLED:

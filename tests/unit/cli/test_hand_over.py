@@ -63,7 +63,7 @@ def test_a_node_that_does_not_lead_may_be_stopped_at_once(
     """`hand-over && stop` is what people write."""
     answering(monkeypatch, {"code": "NOT_LEADER", "detail": "…", "leader": 2})
     done = run(network)
-    assert (done.exit_code, "does not lead, member 2 does" in done.output) == (0, True)
+    assert (done.exit_code, "is not the leader (validator 2 is)" in done.output) == (0, True)
     assert json.loads(run(network, "--json").output) == {"handed_over": False, "leader": 2}
 
 
@@ -74,7 +74,7 @@ def test_a_node_that_does_not_lead_may_be_stopped_at_once(
             {"code": "FORBIDDEN", "detail": "This needs operate."},
             "pass a token with the required scope",
         ),
-        ({"handed_over": False, "leader": 0, "view": 5}, "no other member took over in time"),
+        ({"handed_over": False, "leader": 0, "view": 5}, "no other validator took over in time"),
         (ConnectionRefusedError("refused"), "Is it running?"),
     ],
 )

@@ -61,8 +61,8 @@ def test_a_stall_is_told_with_everybody_who_is_awaited(
     assert asked == [("/v1/why-stalled", "a token")]
     assert done.output.splitlines() == [
         "bank-a: For 4000 ms height 8 waits in view 3 for a commit vote of bank-d.",
-        "  awaited: bank-d (3), down since 2023-11-14 22:13:20Z",
-        "  awaited: bank-a (0), which is this node",
+        "  waiting for: bank-d (3), down since 2023-11-14 22:13:20Z",
+        "  waiting for: bank-a (0), which is this node",
         "  unblocked by COMMIT votes of members 0, 3",
         "  not connected: bank-d (3), down since 2023-11-14 22:13:20Z",
         "  alarm: 2 members executed the block differently",
@@ -84,7 +84,8 @@ def test_nothing_stalled_is_success(folder: Path, monkeypatch: pytest.MonkeyPatc
 def test_a_token_file_that_is_missing_is_no_silent_node(folder: Path) -> None:
     (folder / "token").unlink()
     done = run(folder)
-    assert (done.exit_code, "cannot be read: No such file" in done.output) == (1, True)
+    assert (done.exit_code, "cannot read token file" in done.output) == (1, True)
+    assert "No such file" in done.output
     assert "no response" not in done.output
 
 

@@ -93,7 +93,9 @@ def test_another_certificate_than_ours_of_it_is_named(known: dict[str, Identity]
         assert "a different certificate" in asked(known, port).says
 
 
-@pytest.mark.parametrize(("status", "says"), [(410, "a member no more"), (403, "another key")])
+@pytest.mark.parametrize(
+    ("status", "says"), [(410, "no longer a validator"), (403, "a different key")]
+)
 def test_what_the_peer_itself_objects_to_is_passed_on(
     known: dict[str, Identity], status: int, says: str
 ) -> None:

@@ -153,8 +153,8 @@ def test_another_key_under_a_known_id_is_for_people(network: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        ({"id_": 0}, "taken"),
-        ({"id_": 501}, "taken"),
+        ({"id_": 0}, "already in use"),
+        ({"id_": 501}, "already in use"),
         ({"name": "nobody"}, "lists no participant"),
         ({"name": "bank:c"}, "--participant"),
     ],
