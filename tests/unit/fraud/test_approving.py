@@ -68,7 +68,7 @@ def test_a_decision_cannot_be_changed_left_out_moved_or_used_twice(tmp_path: Pat
 
 def test_whose_key_is_no_longer_known_decides_nothing(tmp_path: Path) -> None:
     said(tmp_path, "made", OLD, "anna")
-    with pytest.raises(OperationalError, match=r"line 1.*nobody of that name.*trusted_until"):
+    with pytest.raises(OperationalError, match=r"line 1.*does not list that name.*trusted_until"):
         standing(tmp_path, {"ben": BEN.key})
 
 

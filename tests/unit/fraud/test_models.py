@@ -50,7 +50,7 @@ def test_a_model_whose_files_were_changed_or_lost_is_not_used(tmp_path: Path, fi
 def test_a_file_without_end_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     name = saved(tmp_path)
     monkeypatch.setattr(folder, "BYTES_MAX", 1_000)
-    with pytest.raises(OperationalError, match=r"larger than 1000 bytes"):
+    with pytest.raises(OperationalError, match=r"exceeds the limit of 1000 bytes"):
         load_model(tmp_path, name)
 
 

@@ -55,4 +55,7 @@ def test_a_bank_that_the_network_does_not_have_is_no_empty_topic(tmp_path: Path)
     words = [sys.executable, "-m", "tallystick", "relay", "run", "--config", str(file)]
     ended = subprocess.run(words, capture_output=True, text=True, check=False)
     assert ended.returncode == 1
-    assert "there is no bank 9, but 1 (Central Bank), 2 (Alder Bank)" in ended.stderr
+    assert (
+        "there is no bank 9; the network's banks are 1 (Central Bank), 2 (Alder Bank)"
+        in ended.stderr
+    )
