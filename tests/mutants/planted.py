@@ -299,7 +299,7 @@ def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     """A block that was prepared grows old, and no view can finish it (indy-plenum 1488)."""
     patch.setattr(
-        ordering, "Judge", lambda view, block, _, age: ValidateBlock(view, block, True, age)
+        ordering, "ValidateBlock", lambda view, block, _, age: ValidateBlock(view, block, True, age)
     )
 
 
@@ -307,7 +307,9 @@ def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
 def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
     """At view 1,000 a leader may freeze time for hours."""
     patch.setattr(
-        ordering, "Judge", lambda view, block, fresh, _: ValidateBlock(view, block, fresh, view)
+        ordering,
+        "ValidateBlock",
+        lambda view, block, fresh, _: ValidateBlock(view, block, fresh, view),
     )
 
 

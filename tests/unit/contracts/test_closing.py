@@ -189,7 +189,7 @@ def test_entries_that_are_not_those_that_were_counted_halt(place: Town, harm: st
         "cut": [*true[:2], true[2][: ENTRY_BYTES - 1]],
     }[harm]
     ledger.consumed = lambda start, begin, end: false[begin:end]  # type: ignore[method-assign]
-    with pytest.raises(InvariantError, match="closing expiry window"):
+    with pytest.raises(InvariantError, match="entries of an expiry window"):
         execute_block(ledger, ledger.block())
 
 

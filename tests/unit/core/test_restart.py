@@ -228,7 +228,7 @@ def test_a_database_that_lost_the_engines_record_refuses_to_start(engine: Engine
     rows = lab.box(3).store.snapshot()
     del rows[schema.ENGINE]
     lab.box(3).store = MemoryStore(rows)
-    with pytest.raises(OperationalError, match=r"COMMITs rest.* spare id"):
+    with pytest.raises(OperationalError, match=r"COMMIT votes depend.* spare id"):
         lab.start(3)
 
 
@@ -242,7 +242,7 @@ def test_another_nodes_database_under_our_guard_refuses_to_start() -> None:
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     rows[schema.GUARD] = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1_000))
     lab.box(leader).store = MemoryStore(rows)
-    with pytest.raises(OperationalError, match=r"another node's.* spare id"):
+    with pytest.raises(OperationalError, match=r"belongs to another node.* spare id"):
         lab.start(leader)
 
 

@@ -85,7 +85,7 @@ def test_a_block_from_the_future_waits_for_this_nodes_clock() -> None:
     lab.say(0, 3, said)
     told = waiting(lab, 3)
     assert (told.phase, told.awaited) == (Phase.CLOCK, (3,))
-    assert "believable once it shows 2025-11-24 16:00:04 UTC" in told.unblocks
+    assert "clock to reach 2025-11-24 16:00:04 UTC" in told.unblocks
 
 
 def test_missing_votes_are_named_by_a_whole_node_too() -> None:

@@ -224,7 +224,7 @@ def test_two_leaders_of_one_term_are_an_alarm_and_the_end() -> None:
     )
     assert state.halted
     assert "both claim to be the leader of term 1" in cluster.members[cluster.ids[2]].alarms[0]
-    assert cluster.members[cluster.ids[2]].engine.status().waiting_for.startswith("people")
+    assert cluster.members[cluster.ids[2]].engine.status().waiting_for.startswith("operator action")
 
 
 def test_a_member_without_loyalty_would_let_an_isolated_one_end_the_term(

@@ -236,7 +236,7 @@ def test_another_last_block_at_a_committed_height_is_an_alarm() -> None:
     other = make(2, state(cluster, 1).log.entries[0].block.link, 2, CLOSING | 99)
     row = LogEntry(View(7), other.data, True)
     tell(cluster, 1, 2, AppendEntries(Epoch(0), View(7), Height(1), View(1), (row,), Height(1), 0))
-    assert "contradicts height 2" in cluster.members[NodeId(1)].alarms[-1]
+    assert "contradicts the settled block at height 2" in cluster.members[NodeId(1)].alarms[-1]
 
 
 @pytest.mark.parametrize(

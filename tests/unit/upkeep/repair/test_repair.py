@@ -187,7 +187,7 @@ def test_a_ledger_that_executes_differently_here_is_not_repaired(
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     monkeypatch.setitem(contracts, kind, lambda *_: decisions.NOT_PERMITTED)
     folder = on_disk(tmp_path, rows)
-    with pytest.raises(InvariantError, match="differs from what a quorum certified"):
+    with pytest.raises(InvariantError, match="differs from the one that a quorum certified"):
         mended(lab, folder, None, rebuild=True)
     assert rows_in(folder) == rows
 
@@ -250,9 +250,9 @@ def test_another_networks_genesis_file_is_named_before_anything_is_mended(
     lab: Lab, rows: dict[bytes, bytes]
 ) -> None:
     other = replace(lab.genesis, name="another")
-    with pytest.raises(OperationalError, match="of another network"):
+    with pytest.raises(OperationalError, match="belongs to a different network"):
         check_network(MemoryStore(rows), other)
-    with pytest.raises(OperationalError, match="of another network"):
+    with pytest.raises(OperationalError, match="belongs to a different network"):
         Ledger(other, MemoryStore(rows))
     check_network(MemoryStore(rows), lab.genesis)
     newest = schema.at_height(schema.BLOCK, int.from_bytes(rows[schema.FINAL][:8], "big"))
