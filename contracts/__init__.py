@@ -1,4 +1,7 @@
-"""What a block does to the ledger: pure, integer-only, total. Start at `machine`; `DESIGN.md` has the map."""
+"""The ledger's state transition function: pure, integer-only and defined for every valid block.
+
+Start reading at `tallystick.contracts.machine`. `DESIGN.md` gives an overview.
+"""
 
 from tallystick.contracts.deadlines import (
     id_reserved_ms,

@@ -1,9 +1,11 @@
-"""Opens accounts and replaces their keys.
+"""Contracts that open accounts and replace their keys.
 
-The ledger computes an account's id from (participant, serial), so nobody can choose one, and it stays when the keys change. Once the
-keys are replaced, a payment that the old ones signed is rejected with WRONG_KEYS and takes no id: the new keys can sign it again under
-the same id. Keys and threshold were checked before ordering (`network.wire.transactions.fields`).
-An account cannot be closed. Not here: other tiers (`changes`).
+The ledger derives an account id from (participant, serial), so the id cannot be chosen and does not
+change with the keys. After a key replacement, a payment signed with the old keys is rejected with
+WRONG_KEYS and does not use up its id, so it can be signed again with the new keys and the same id.
+Keys and threshold are validated before ordering, in `tallystick.network.wire.transactions.fields`.
+
+Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.changes`.
 """
 
 from msgspec.structs import replace
@@ -18,7 +20,10 @@ from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
 
 
 def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account) -> Decision:
-    """Open an empty account for the opener's participant. Settled with the new account's id, or NOT_PERMITTED."""
+    """Open an empty account for the sender's participant.
+
+    Returns a settled decision with the new account id, or a rejection with NOT_PERMITTED.
+    """
     if not may_open_accounts(opener):
         return decisions.NOT_PERMITTED
     participant = working.participant(opener.participant)
@@ -38,9 +43,9 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
 
 
 def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
-    """Give the account `transaction.holder` other keys and another threshold, from the next transaction on.
+    """Replace the keys and threshold of `transaction.holder`, effective from the next transaction.
 
-    Settled, or NOT_PERMITTED if that account does not exist or `account` may not change it.
+    Rejects with NOT_PERMITTED if that account does not exist or `account` may not change it.
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):

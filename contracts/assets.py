@@ -1,7 +1,8 @@
-"""Issues assets: creates an amount and gives it to an account. Only the asset's issuer can, and never above the supply cap.
+"""The contract that issues new units of an asset to an account.
 
-The cap is below 2**63, so no balance can overflow. AML rules limit what a debtor sends; an issue has no debtor, so none runs.
-There is no redemption yet.
+Only the asset's issuer can issue, and only up to the supply cap. The cap is below 2**63, so
+balances cannot overflow. AML rules do not run, because they limit payers and an issuance has no
+payer. Redemption is not implemented.
 """
 
 from msgspec.structs import replace
@@ -14,7 +15,11 @@ from tallystick.network.wire.transactions import Issue
 
 
 def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
-    """Create the amount on the creditor's account. Settled, or the first of UNKNOWN_ASSET, NOT_ISSUER, UNKNOWN_CREDITOR, SUPPLY_CAP."""
+    """Credit a newly issued amount to the creditor's account.
+
+    Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, UNKNOWN_CREDITOR and
+    SUPPLY_CAP.
+    """
     code, amount_minor = transaction.asset, transaction.amount_minor
     asset = working.assets[code]
     if asset is None:

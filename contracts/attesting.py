@@ -1,8 +1,10 @@
-"""Takes down what approved services say about payments. Rules read it when the payment is executed.
+"""Records attestations, such as fraud scores, that approved services make about payments.
 
-A service is approved by its role, one for each subject, which the governor gives away. It speaks before the payment is ordered: the payment's
-digest, which the payer's signature covers, is the id of what it says. So a service speaks once about each payment, and sending it again is harmless.
-Not here: what a rule makes of it (`aml`), when it is dropped (`waiting.lapse`).
+The governor approves one service per subject by assigning it a role. The service attests before the
+payment is ordered, and the AML rules (`tallystick.contracts.aml`) read the attestation when the
+payment executes. The attestation's id is the payment digest that the payer signs, so a service can
+attest only once per payment and resubmission is harmless. Expired attestations are deleted by
+`tallystick.contracts.waiting.lapse`.
 """
 
 from tallystick.contracts import decisions
@@ -15,7 +17,7 @@ from tallystick.network.wire.transactions import Attest, Subject
 
 
 def attest(working: WorkingSet, wish: Attest, _: Account) -> Decision:
-    """Write down what the service says of the payment. Settled, or NOT_APPROVED."""
+    """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
     role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
     if role is None or holder_of(working, role) != wish.account:
         return decisions.NOT_APPROVED
@@ -25,7 +27,10 @@ def attest(working: WorkingSet, wish: Attest, _: Account) -> Decision:
 
 
 def attested(working: WorkingSet, subject: Subject, payment: bytes) -> AttestedRecord | None:
-    """Return what the approved service says of a payment, if that still counts. `payment`: its digest."""
+    """Return the approved service's attestation for a payment, or None if missing or expired.
+
+    `payment` is the payment's digest.
+    """
     service = holder_of(working, SERVICES[subject])
     if service is None:
         return None

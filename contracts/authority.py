@@ -1,7 +1,8 @@
-"""Who may do what: which keys can sign for an account, and what only a participant's root account may do.
+"""Authorization checks: an account's signature threshold and the privileges of root accounts.
 
-Not here: roles of the whole network (`roles`), who decides about payments that wait (`deciders`), whether a signature is genuine (admission in
-`node.core`).
+Network-wide roles are in `tallystick.contracts.roles` and reviewers in
+`tallystick.contracts.deciders`. Signatures are verified cryptographically on admission, in
+`tallystick.node.core`.
 """
 
 from typing import Final
@@ -10,14 +11,17 @@ from tallystick.contracts.state import Account, Asset
 from tallystick.network.wire.transactions import Witness
 
 ROOT_SERIAL: Final = 0
-"""The serial of a participant's root account."""
+"""The serial number of a participant's root account."""
 
 ROOT_TIER: Final = 3
-"""Tier of every root account: it is the participant's own, and participants have been through enhanced due diligence."""
+"""The tier of every root account. Participants have passed enhanced due diligence."""
 
 
 def meets(account: Account, witnesses: tuple[Witness, ...]) -> bool:
-    """Return True if exactly `threshold` different keys of the account signed, and nobody else. One more is as wrong as one less."""
+    """Return whether exactly `threshold` distinct keys of the account, and no other key, signed.
+
+    An extra signature fails the check just as a missing one does.
+    """
     threshold = account.threshold
     if len(witnesses) != threshold:
         return False
@@ -28,18 +32,21 @@ def meets(account: Account, witnesses: tuple[Witness, ...]) -> bool:
 
 
 def may_open_accounts(account: Account) -> bool:
-    """Return True for a root account. It opens accounts for its own participant only."""
+    """Return whether the account can open accounts for its participant. Only root accounts can."""
     return account.serial == ROOT_SERIAL
 
 
 def may_replace_keys(account: Account, holder: Account) -> bool:
-    """Return True if `account` may replace the keys of `holder`: if they are the same account, or if it is the root account of the
-    same participant, which helps customers who have lost their keys."""
+    """Return whether `account` may replace the keys of `holder`.
+
+    An account can replace its own keys. A root account can also replace the keys of any account of
+    the same participant, so that a bank can help customers who have lost theirs.
+    """
     if account.participant != holder.participant:
         return False
     return account.serial in (holder.serial, ROOT_SERIAL)
 
 
 def may_issue(account: Account, asset: Asset) -> bool:
-    """Return True for the root account of the asset's issuer."""
+    """Return whether `account` is the root account of the asset's issuer."""
     return account.serial == ROOT_SERIAL and account.participant == asset.issuer

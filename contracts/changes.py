@@ -1,10 +1,14 @@
-"""Changes what people may decide while the network runs: AML limits, tiers of accounts, new assets, and who holds a role.
+"""The contract for governance changes: AML limits, account tiers, new assets and role assignments.
 
-A change is one transaction, signed by the account that holds the role for all of it, and settles whole or not at all. It names single
-values, each with the digest of the one that it replaces, judged against the state so far in the block: of two changes that were signed
-against the same value, the second is STALE. So is one whose value went away and came back meanwhile, since digests cover the height.
-No other value can be named: supply, balances, sums, serials, members and the level change by what happens, never by a change.
-Not here: the records' bytes (`network.proofs.governed`), who holds a role (`roles`).
+A change is a single atomic transaction, signed by the account that holds every role that it
+requires. Each new value carries the digest of the value that it replaces, which is compared with
+the current state within the block. If two changes were signed against the same value, the second is
+rejected as STALE. Digests cover the height, so a change is also stale if the value was modified and
+later restored.
+
+A change cannot modify anything else, such as supply, balances, AML totals, serial numbers,
+validators or the protocol level. Record formats are in `tallystick.network.proofs.governed`, and
+role lookup is in `tallystick.contracts.roles`.
 """
 
 from typing import Final
@@ -50,14 +54,19 @@ from tallystick.network.wire.reasons import RejectReason
 from tallystick.network.wire.transactions import Change
 
 RULES: Final = (R01, R04)
-"""The rules that need a limit, or every payment is rejected."""
+"""The rules that must have a limit. Without one, every payment is rejected."""
 
 
 def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
-    """Change all that the transaction names, or nothing.
+    """Apply a governance change atomically, or reject it.
 
-    Settled, or the first of NOT_PERMITTED, GOVERNOR_ACTIVE; of assets ASSET_EXISTS, UNKNOWN_PARTICIPANT, MISSING_LIMITS, TOO_MANY_ASSETS; of
-    tiers UNKNOWN_HOLDER, STALE; of roles UNKNOWN_ROLE, UNKNOWN_HOLDER, STALE; of limits UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS.
+    The rejection reason is the first that applies, in this order:
+
+    - authorization: NOT_PERMITTED, GOVERNOR_ACTIVE
+    - assets: ASSET_EXISTS, UNKNOWN_PARTICIPANT, MISSING_LIMITS, TOO_MANY_ASSETS
+    - tiers: UNKNOWN_HOLDER, STALE
+    - roles: UNKNOWN_ROLE, UNKNOWN_HOLDER, STALE
+    - limits: UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS
     """
     fault = (
         _authority_fault(working, wish)
@@ -80,9 +89,10 @@ def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
 
 
 def _authority_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
-    """Return why the sender may not sign all of this, or None.
+    """Return the rejection reason if the sender is not authorized for the whole change, else None.
 
-    Roles, new assets with their limits, and signs of life are the governor's; other limits and tiers are compliance's.
+    Role assignments, new assets with their limits, and heartbeats (empty changes) require the
+    governor role. Other limits and tiers require the compliance role.
     """
     added = {asset.code for asset in wish.assets}
     needed = set()
@@ -99,8 +109,13 @@ def _authority_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     )
     if not takes_over:
         return RejectReason.NOT_PERMITTED
-    named = present(own(ROLE, working.record(role_key(SUCCESSOR))), "a successor without a record")
-    alive = present(own(LIFE, working.record(LIFE_KEY)), "a successor whom no governor has named")
+    named = present(
+        own(ROLE, working.record(role_key(SUCCESSOR))), "the successor's role record is missing"
+    )
+    alive = present(
+        own(LIFE, working.record(LIFE_KEY)),
+        "a successor is assigned, but the governor's activity record is missing",
+    )
     silent_ms = working.time_ms - alive.time_ms
     return RejectReason.GOVERNOR_ACTIVE if silent_ms < named.after_ms else None
 
@@ -142,7 +157,9 @@ def _role_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
 
 
 def _limits_after(working: WorkingSet, wish: Change) -> tuple[Limit, ...] | RejectReason:
-    """Return the entries of the record `rules` with the new limits, or why one of them may not be set."""
+    """Return the `rules` entries with the new limits applied, or the reason to reject the
+    change.
+    """
     added = {asset.code for asset in wish.assets}
     limits = limits_in(working.record(RULES_KEY))
     now = latest(limits)
@@ -160,21 +177,27 @@ def _limits_after(working: WorkingSet, wish: Change) -> tuple[Limit, ...] | Reje
 
 
 def _is_score_rule(limit: int) -> bool:
-    """Return True if this number says something about scores. No other is stored, so that a later level can give it a meaning."""
+    """Return whether `limit` is a valid encoding of the fraud score rule (R28).
+
+    Other values are never stored, so that a later protocol level can assign them a meaning.
+    """
     return limit == SCORES_OFF or ScoreRule.of(limit) is not None
 
 
 def _added(working: WorkingSet) -> tuple[str, ...]:
-    """Return the codes of assets that changes have added so far."""
+    """Return the codes of the assets added since genesis."""
     record = own(ASSETS, working.record(ASSETS_KEY))
     return () if record is None else record.codes
 
 
 def _write(working: WorkingSet, wish: Change) -> None:
-    """Write new tiers, roles and assets."""
+    """Write the change's tiers, roles and assets to the working set."""
     signed = working.height, wish.account, wish.id
     for tier in wish.tiers:
-        holder = present(working.accounts[tier.holder], "an account that was there is gone")
+        holder = present(
+            working.accounts[tier.holder],
+            "the account in a tier change disappeared after validation",
+        )
         holder.tier = tier.tier
         working.changed[tier.holder] = holder
         working.written[tier_key(tier.holder)] = TIER.encode(TierRecord(1, tier.tier, *signed))

@@ -1,11 +1,16 @@
-"""Records every ordered transaction as consumed, so that it is never ordered again and its absence can be proven.
+"""Records ordered transactions in expiry windows, for replay protection and non-inclusion proofs.
 
-A transaction that the account's keys signed takes its (account, id). One that is rejected before that (unknown account, wrong
-keys, id taken) is consumed by its body id alone, so a stranger's copy never uses up the id or the digest of the genuine one.
-Each transaction leaves one entry in the window of its deadline: a stretch of `valid_until` time. While the window is open, its
-record holds a running hash over the entries, block by block. Once no block may order into it any more, it is closed: its record
-holds the root of a Merkle tree over the sorted entries, against which a proof of absence is checked.
-Not here: how long an id stays taken (`deadlines`), the bytes of entries (`network.proofs.windows`), where a node keeps them (`StateReader.consumed`).
+A transaction signed by the account's keys uses up its (account, id). A transaction rejected before
+that point (unknown account, wrong keys, id already used) is consumed by body id only. A third
+party's copy therefore never uses up the id or digest of the authentic transaction.
+
+Each transaction adds one entry to the expiry window that contains its `valid_until` time. While a
+window is open, its record holds a running hash of the entries, updated per block. Once no block can
+add to it, the window is closed, and its record holds the Merkle root of the sorted entries.
+Non-inclusion proofs are verified against that root.
+
+Id retention is defined in `tallystick.contracts.deadlines` and the entry format in
+`tallystick.network.proofs.windows`. Nodes provide stored entries through `StateReader.consumed`.
 """
 
 from collections import defaultdict
@@ -44,30 +49,39 @@ from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 
 WINDOWS_PER_BLOCK_MAX: Final = 64
-"""Windows that one block may look at; each costs reading a record. After an outage of a day, 23 blocks close its one-minute windows."""
+"""The maximum number of expiry windows that one block examines. Each costs one record read.
+
+After a one-day outage, closing the one-minute windows takes 23 blocks.
+"""
 
 LAPSING_SHARE: Final = 4
-"""Of so many transactions that a block may hold, one payment may lapse in it: that costs 30 times as much as to hash its entry."""
+"""A block may expire one held payment per this many transactions of its capacity.
+
+Expiring a payment costs 30 times as much as hashing its entry.
+"""
 
 _FLAGS: Final = {
     each.reason: each.flag
     for each in (decisions.UNKNOWN_ACCOUNT, decisions.WRONG_KEYS, decisions.ID_TAKEN)
 }
 TAKES_NO_ID: Final = frozenset(_FLAGS)
-"""Numbers of the reasons for which a transaction is rejected before it can take its id."""
+"""The numbers of the rejection reasons that leave the transaction's id unused."""
 
 
 class Lapsing(NamedTuple):
-    """What closing has to know of payments that wait."""
+    """The information about held payments that is needed to close expiry windows."""
 
     decided: int
-    """How many the block's transactions have ended."""
+    """The number of held payments that this block's transactions resolved."""
     waits: Callable[[bytes], bool]
-    """Whether the payment of an entry with the flag `WAITS` waits still."""
+    """Returns whether the payment of a window entry flagged `WAITS` is still held."""
 
 
 def flag_of(outcome: Outcome) -> bytes:
-    """Return the flag that the entry of a transaction has in the window of its deadline. `outcome`: that of the block which ordered it."""
+    """Return the flag of a transaction's expiry window entry.
+
+    `outcome` is the outcome from the block that ordered the transaction.
+    """
     if not outcome.final:
         return WAITS
     if outcome.kind == _ATTEST and not outcome.reason:
@@ -76,9 +90,9 @@ def flag_of(outcome: Outcome) -> bytes:
 
 
 def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, bytes], list[bytes]]:
-    """Return the block's entries, and the body ids of transactions that were rejected before they took their id.
+    """Return a block's expiry window entries and the body ids of transactions that used no id.
 
-    The entries are joined by window, in the order of the block; the key is the window's start in ms.
+    Entries are concatenated per window in block order, keyed by the window's start in milliseconds.
     """
     window_ms = block.parameters.window_ms
     consumed: defaultdict[int, list[bytes]] = defaultdict(list)
@@ -100,18 +114,21 @@ def window_records(
     entries_max: int,
     lapsing: Lapsing,
 ) -> tuple[dict[bytes, bytes], list[bytes]]:
-    """Return the records of windows that change in this block: those with new entries, those that it closes, and the mark.
-    Also the entries that it has hashed for closing, ascending by window.
+    """Return the expiry window records that a block changes, and the entries it hashed for closing.
 
-    The mark (`WindowsMark`) says how far closing has come. `consumed`: the block's entries, as `consume` returns them. `entries_max`: how many
-    the block may hash; 0 closes no window.
+    The records cover windows with new entries, windows that the block closes, and the `WindowsMark`
+    that tracks closing progress. The hashed entries are in window order. `consumed` holds the
+    block's entries as returned by `consume`. `entries_max` limits how many entries the block
+    hashes; 0 closes no window.
     """
-    mark = present(own(WINDOWS_MARK, state.record(WINDOWS_KEY)), "the mark of windows is missing")
+    mark = present(
+        own(WINDOWS_MARK, state.record(WINDOWS_KEY)), "the expiry window progress record is missing"
+    )
     current_ms = window_start(block.time_ms, block.parameters.window_ms)
     records = {}
     for start_ms, entries in consumed.items():
         if start_ms < current_ms:
-            broken("a transaction was ordered into a closed window", start_ms=start_ms)
+            broken("a transaction was ordered into a closed expiry window", start_ms=start_ms)
         key = window_key(start_ms)
         before = own(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
         records[key] = OPEN_WINDOW.encode(
@@ -135,11 +152,12 @@ def window_records(
 
 
 class _Closing:
-    """Closes windows, oldest first, as far as one block may.
+    """Closes expiry windows, oldest first, within one block's work budget.
 
-    A block hashes at most as many entries as a block may order, so closing keeps pace with any load. A window may be closed once
-    the parent's time lies beyond it. Its entries are hashed in ascending order, so the next block can go on from two things in
-    the mark: how many are hashed, and the roots of the subtrees over them.
+    A block hashes up to as many entries as it can order, so closing keeps up with any load. A
+    window can be closed once the parent block's time is past its end. Entries are hashed in
+    ascending order, so the next block can resume from two values in the `WindowsMark`: the number
+    of entries hashed and the roots of their subtrees.
     """
 
     def __init__(
@@ -159,16 +177,17 @@ class _Closing:
         self._window_ms = block.parameters.window_ms
         self._left = entries_max
         self._waits = lapsing.waits
-        # What was decided leaves less room: so a block's outcomes are at most twice its transactions' bound.
+        # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
+        # transaction limit.
         self._lapsing = -(-max(0, entries_max - lapsing.decided) // LAPSING_SHARE)
 
     def work(self) -> None:
-        """Close windows until this block has done its share, or until none is left to close."""
+        """Close expiry windows until the block's budget is used up or none are left."""
         for _ in range(WINDOWS_PER_BLOCK_MAX):
             if self.oldest_ms >= self._mark.current_ms:
                 return
             if self.oldest_ms > self._mark.newest_ms:
-                self.oldest_ms = self._mark.current_ms  # nothing was ever consumed in any of these
+                self.oldest_ms = self._mark.current_ms  # all remaining windows are empty
                 return
             opened = own(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
             if opened is not None and not self._closed(opened):
@@ -176,21 +195,27 @@ class _Closing:
             self.oldest_ms += self._window_ms
 
     def _closed(self, opened: OpenWindow) -> bool:
-        """Hash as many of the oldest window's entries as this block still may. Return True if that closed the window."""
+        """Hash the oldest window's entries within the budget, and return whether it is now
+        closed.
+        """
         if not self._left:
             return False
         begin = self.peaks.size
         end = min(opened.count, begin + self._left)
-        # The last entry that was hashed before is read again, to check that entries ascend from block to block, too.
+        # Re-read the last entry already hashed, to check the order across blocks as well.
         again = min(begin, 1)
         leaves = self._state.consumed(self.oldest_ms, begin - again, end)
         invariant(
             len(leaves) == end - begin + again and all(map(_is_entry, map(len, leaves))),
-            "a closing window gave other entries than it counted",
+            "the stored entries of an expiry window do not match its entry count",
             start_ms=self.oldest_ms,
         )
         ascend = all(map(lt, leaves, leaves[1:]))
-        invariant(ascend, "entries of a closing window do not ascend", start_ms=self.oldest_ms)
+        invariant(
+            ascend,
+            "the entries of an expiry window are not in ascending order",
+            start_ms=self.oldest_ms,
+        )
         fresh = self._affordable(leaves[again:])
         self.peaks.extend(leaf_hashes(fresh))
         self.hashed += fresh
@@ -203,9 +228,11 @@ class _Closing:
         return True
 
     def _affordable(self, entries: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the first of these entries, up to where more payments would lapse than this block may end.
+        """Return the longest prefix of `entries` that stays within the block's limit on
+        expirations.
 
-        Those that have ended already do not count, or closing would fall behind a load of payments that people decide.
+        Payments that are already resolved do not count. Otherwise closing would fall behind when
+        many payments go through manual review.
         """
         for at in [at for at, entry in enumerate(entries) if entry[NAME_BYTES] == _WAITS]:
             if self._waits(entries[at]):

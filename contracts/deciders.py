@@ -1,6 +1,6 @@
-"""Who decides about a bank's payments that wait: its root account, and the accounts that this one names.
+"""Manages the reviewers of a bank's held payments: its root account and the accounts it appoints.
 
-Not here: what is decided, and that two people are not the same (`waiting`).
+Review decisions and dual approval are handled in `tallystick.contracts.waiting`.
 """
 
 from tallystick.contracts import decisions
@@ -17,12 +17,12 @@ from tallystick.network.wire.transactions import Appoint
 
 
 def appointment_of(working: WorkingSet, participant: int) -> AppointmentRecord | None:
-    """Return whom a bank has named, as the block has it so far."""
+    """Return the bank's current reviewer appointment, or None if it has made none."""
     return own(APPOINTMENT, working.record(appointment_key(participant)))
 
 
 def may_decide(working: WorkingSet, name: bytes, account: Account) -> bool:
-    """Return True if the account decides about payments of its own bank. `name`: its id."""
+    """Return whether the account with id `name` may review its own bank's held payments."""
     if account.serial == ROOT_SERIAL:
         return True
     appointment = appointment_of(working, account.participant)
@@ -30,9 +30,10 @@ def may_decide(working: WorkingSet, name: bytes, account: Account) -> bool:
 
 
 def appoint(working: WorkingSet, wish: Appoint, sender: Account) -> Decision:
-    """Name who decides for the sender's bank, from the next transaction on, in the place of all who did.
+    """Replace the reviewers of the sender's bank, effective from the next transaction.
 
-    Settled, or the first of NOT_PERMITTED (also if a decider is no account of the bank), UNKNOWN_ASSET, STALE.
+    Rejects with the first that applies of NOT_PERMITTED (also if a reviewer belongs to another bank
+    or does not exist), UNKNOWN_ASSET and STALE.
     """
     deciders = [working.accounts[name] for name in wish.deciders]
     own_accounts = all(

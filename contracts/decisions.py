@@ -1,7 +1,7 @@
-"""What a contract decides about one transaction: settled, expired, rejected or held, and why.
+"""The result of executing one transaction: settled, expired, rejected or held, with a reason.
 
-Decisions without data of their own are made once, as constants. Not here: how they are encoded into receipts (`machine`), what people
-decide about a payment that waits (`waiting`).
+Results that carry no data are shared constants. `tallystick.contracts.machine` turns results into
+receipt outcomes, and `tallystick.contracts.waiting` handles reviewers' decisions on held payments.
 """
 
 from functools import partial
@@ -20,21 +20,23 @@ _HELD: Final = int(Status.HELD)
 
 
 class Decision(Struct, frozen=True, gc=False):
-    """The outcome of one transaction. Status and reason are plain integers, ready to be encoded."""
+    """The result of executing one transaction. Status and reason are integers, ready to encode."""
 
     status: int
     reason: int
-    """Number of the `RejectReason`; 0 when settled."""
+    """The `RejectReason` number, or 0 if the transaction settled."""
     findings: tuple[Finding, ...] = ()
-    """What the AML rules found; empty if they did not run."""
+    """The AML findings. Empty if the rules did not run."""
     opened: bytes = b""
-    """Id of the account that was opened; empty for every other kind."""
+    """The id of the newly opened account. Empty for other transaction types."""
     flag: bytes = TOOK_ID
-    """What its entry in the window of its deadline says (`network.proofs.windows`)."""
+    """The flag of the transaction's expiry window entry (see
+    `tallystick.network.proofs.windows`).
+    """
 
 
 settled: Final = partial(Decision, _SETTLED, 0)
-"""Makes a settled decision; takes `findings` and `opened`."""
+"""Creates a settled `Decision`, optionally with `findings` and `opened`."""
 
 
 def rejected(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decision:
@@ -42,7 +44,7 @@ def rejected(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decisi
 
 
 def held(reason: RejectReason, findings: tuple[Finding, ...]) -> Decision:
-    """A payment waits for a person, with its money set aside."""
+    """Return the result for a payment that is held for manual review with its funds reserved."""
     return Decision(_HELD, reason.number, findings, b"", WAITS)
 
 
@@ -80,7 +82,8 @@ SECOND_PERSON: Final = rejected(RejectReason.SECOND_PERSON)
 PAYMENT_DIFFERS: Final = rejected(RejectReason.PAYMENT_DIFFERS)
 NOT_APPROVED: Final = rejected(RejectReason.NOT_APPROVED)
 
-# Of a raise, which makes its block invalid where it does not settle: these stand in no receipt.
+# Protocol upgrade errors. These never appear in a receipt, because a failed upgrade invalidates its
+# block.
 WRONG_LEVEL: Final = rejected(RejectReason.WRONG_LEVEL)
 OTHER_MEANING: Final = rejected(RejectReason.OTHER_MEANING)
 TOO_FEW_READY: Final = rejected(RejectReason.TOO_FEW_READY)

@@ -1,7 +1,8 @@
-"""Makes the ledger's state at height 0 from the genesis document: participants with their root accounts, assets without supply,
-AML rules, members.
+"""Builds the ledger state at height 0 from the genesis document.
 
-The document's types bound each field by itself. Whether the fields fit together is checked here, before anything is made.
+The state contains the participants and their root accounts, the assets (with zero supply), the AML
+rules and the validators. The document's types validate each field separately; this module checks
+consistency between fields before it builds anything.
 """
 
 from collections.abc import Hashable, Iterable, Iterator
@@ -34,7 +35,10 @@ from tallystick.network.wire.transactions.fields import keys_fault
 
 
 def first_state(genesis: Genesis) -> BlockResult:
-    """Return everything that the ledger holds at height 0. Raises `Refused(BAD_FIELD)` with the document's first fault."""
+    """Return the complete ledger state at height 0.
+
+    Raises `Refused(BAD_FIELD)` with the first error found in the genesis document.
+    """
     for fault in _faults(genesis):
         raise Refused(RejectReason.BAD_FIELD, fault)
     chain = chain_of(genesis_hash(genesis))
@@ -65,7 +69,7 @@ def first_state(genesis: Genesis) -> BlockResult:
 
 
 def _faults(genesis: Genesis) -> Iterator[str]:
-    """Yield a sentence for each contradiction in the document."""
+    """Yield an error message for each inconsistency in the genesis document."""
     participants = {entry.id for entry in genesis.participants}
     codes = {asset.code for asset in genesis.assets}
     yield from _repeats("participant", (entry.id for entry in genesis.participants))
@@ -79,21 +83,21 @@ def _faults(genesis: Genesis) -> Iterator[str]:
             yield f"participant {entry.id}: {fault}"
     for asset in genesis.assets:
         if not is_code(asset.code):
-            yield f"asset {asset.code!r}: capital letters and digits only"
+            yield f"asset {asset.code!r}: the code must contain only capital letters and digits"
         if asset.issuer not in participants:
-            yield f"asset {asset.code}: its issuer {asset.issuer} is not a participant"
+            yield f"asset {asset.code}: issuer {asset.issuer} is not a participant"
     for rule in genesis.rules:
         if rule.rule not in RULES_KNOWN:
-            yield f"rule R{rule.rule:02d} is not known to this release"
+            yield f"rule R{rule.rule:02d} is not supported by this release"
         if rule.asset not in codes:
-            yield f"rule R{rule.rule:02d}: its asset {rule.asset!r} does not exist"
+            yield f"rule R{rule.rule:02d}: asset {rule.asset!r} does not exist"
         if rule.version < 1:
-            yield f"rule R{rule.rule:02d} for {rule.asset}: versions begin at 1"
+            yield f"rule R{rule.rule:02d} for {rule.asset}: the version must be at least 1"
 
 
 def _repeats(what: str, names: Iterable[Hashable]) -> Iterator[str]:
     seen = set()
     for name in names:
         if name in seen:
-            yield f"{what} {name} stands twice in the document"
+            yield f"{what} {name} appears twice in the genesis document"
         seen.add(name)

@@ -1,7 +1,9 @@
-"""Checks every executed block: money is conserved, no balance is negative, each transaction is consumed once, each record is known at its level.
+"""Invariant checks that run after every executed block.
 
-The checks read only what the block writes, and share no code with the contracts. They stay on in production: an `InvariantError` halts
-the node before it signs the block. They cost less than a microsecond per changed account.
+They verify that money is conserved, no balance is negative, each transaction is consumed once, and
+each record type exists at the current protocol level. They read only the block's writes and share
+no code with the contracts. They stay enabled in production, where an `InvariantError` halts the
+node before it signs the block. They cost less than a microsecond per changed account.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,7 +17,7 @@ from tallystick.network.proofs.windows import ENTRY_BYTES, NAME_BYTES, WAITS
 from tallystick.network.wire.faults import broken, invariant
 
 _decode = msgspec.msgpack.Decoder().decode
-"""Without the contracts' own types."""
+"""An untyped decoder, so that the checks do not depend on the contracts' types."""
 
 
 def check_supply(
@@ -23,10 +25,11 @@ def check_supply(
     issued: Mapping[str, int],
     set_aside: Mapping[str, int] = MappingProxyType({}),
 ) -> None:
-    """Check that no balance is negative or lost, and that the balances of each asset, with what is set aside, grew by just what was issued.
+    """Check that a block conserves money and leaves no balance negative or missing.
 
-    `versions`: each changed account before the block (None: it did not exist) and after it. `issued`: asset code → minor units; `set_aside`:
-    what is set aside more than before the block.
+    For each asset, balances plus reserved funds must grow by exactly the amount issued. `versions`
+    holds each changed account before the block (None if new) and after it. `issued` and `set_aside`
+    map asset codes to the minor units issued and to the net increase in reserved funds.
     """
     drift = {code: -amount for code, amount in issued.items()}
     for code, amount in set_aside.items():
@@ -35,19 +38,20 @@ def check_supply(
         held = {} if before is None else dict(before.balances)
         for code, amount in after.balances:
             if amount < 0:
-                broken("a balance is negative", **_name(after), asset=code, amount=amount)
+                broken("an account balance is negative", **_name(after), asset=code, amount=amount)
             drift[code] = drift.get(code, 0) + amount - held.pop(code, 0)
         if held:
-            broken("a balance was forgotten", **_name(after))
+            broken("a balance entry disappeared from an account", **_name(after))
     for code, amount in drift.items():
         if amount:
             broken("supply is not conserved", asset=code, drift=amount)
 
 
 def check_waiting(state: StateReader, result: BlockResult) -> dict[str, int]:
-    """Check that each payment begins to wait with an outcome that says so, and ends once, with its final one.
+    """Check that each held payment is created with an interim outcome and resolved exactly once.
 
-    Return what is set aside more than before the block: asset code → minor units. Payments that wait are read from the records alone.
+    Returns the net increase in reserved funds per asset code, in minor units. Held payments are
+    read from the state records only.
     """
     began, gone, moved = 0, [], dict[str, int]()
     for key, value in result.records.items():
@@ -60,39 +64,59 @@ def check_waiting(state: StateReader, result: BlockResult) -> dict[str, int]:
                 code = _decode(payment)[8]
                 moved[code] = moved.get(code, 0) + sign * held_minor
         if before is None:
-            invariant(value is not None, "a payment waited within one block", key=key)
+            invariant(
+                value is not None, "a payment was held and resolved in the same block", key=key
+            )
             began += 1
         elif value is None:
             gone.append(key[-32:])
     flags = b"".join([entries[NAME_BYTES::ENTRY_BYTES] for entries in result.consumed.values()])
     waits = flags.count(WAITS)
-    invariant(began == waits, "a payment waits without a record", records=began, outcomes=waits)
+    invariant(
+        began == waits,
+        "the number of held payment records does not match the number of held outcomes",
+        records=began,
+        outcomes=waits,
+    )
     ended = [each.digest for each in result.ended]
-    invariant(sorted(gone) == sorted(ended), "a payment ended twice, or without an outcome")
+    invariant(
+        sorted(gone) == sorted(ended), "a held payment was resolved twice or without an outcome"
+    )
     return moved
 
 
 def check_records(records: Iterable[bytes], level: Level) -> None:
-    """Check that the level knows each of these records, by their keys: older releases refuse a ledger with others."""
+    """Check that every record key is defined at this protocol level.
+
+    Older releases refuse a ledger that contains other records.
+    """
     known = {name.encode() for name, _ in level.records}
     for key in records:
         if key.partition(b"/")[0] not in known:
-            broken("a record was written that the level does not know", key=key, level=level.number)
+            broken(
+                "the block wrote a record type that its protocol level does not define",
+                key=key,
+                level=level.number,
+            )
 
 
 def _name(account: Account) -> dict[str, object]:
-    """Return what names the account in an error. Its seed stays out: it blinds the account's leaf in the state tree."""
+    """Return the fields that identify an account in an error.
+
+    The seed is omitted because it blinds the account's leaf in the state tree.
+    """
     return {"participant": account.participant, "serial": account.serial}
 
 
 def check_consumed_once(result: BlockResult, transactions: int) -> None:
-    """Check that each transaction has one outcome and one entry in its window, and that it took its id or was rejected without one.
+    """Check that each transaction has exactly one outcome and one expiry window entry.
 
-    Payments of earlier blocks that ended have an outcome as well, and were consumed long ago.
+    Each must also have either used its id or been rejected without using it. Held payments resolved
+    in this block have an outcome too, but were consumed in an earlier block.
     """
     invariant(
         len(result.outcomes) - len(result.ended) == len(result.reasons) == transactions,
-        "a transaction has no outcome or two",
+        "the number of outcomes does not match the number of transactions",
         outcomes=len(result.outcomes),
         ended=len(result.ended),
         transactions=transactions,
@@ -107,7 +131,7 @@ def check_consumed_once(result: BlockResult, transactions: int) -> None:
     entries = sum(map(len, result.consumed.values()))
     invariant(
         entries == ENTRY_BYTES * transactions,
-        "a transaction left no entry in its window, or two",
+        "the number of expiry window entries does not match the number of transactions",
         bytes=entries,
         transactions=transactions,
     )

@@ -1,7 +1,9 @@
-"""Encodes what came of a block's transactions: the leaves of its receipts tree, one for each transaction in their order.
+"""Encodes a block's transaction outcomes as the leaves of its receipts tree, in block order.
 
-Version 1 shows what the AML rules found; version 2 commits to it, and the findings travel beside it (`network.proofs.findings`).
-Which version a block has is the level's (`levels`). Not here: what is decided (`machine`).
+A version 1 leaf contains the AML findings. A version 2 leaf contains only a commitment, and the
+findings are stored separately (see `tallystick.network.proofs.findings`). The protocol level
+(`tallystick.contracts.levels`) selects the version. The outcomes are computed in
+`tallystick.contracts.machine`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -28,25 +30,28 @@ _SETTLED: Final = int(Status.SETTLED)
 _MINOR: Final = int(Unit.MINOR)
 _ONE_PAYMENT: Final = _MINOR, 0
 _MEASURES: Final = {R04: (_MINOR, DAY_S), R28: (int(Unit.BASIS_POINTS), 0)}
-"""What a rule counts, and how many seconds it looks back; the others count the minor units of one payment."""
+"""The unit and look-back period in seconds of each rule.
+
+Rules that are not listed measure a single payment in minor units.
+"""
 
 
 class Leaves(NamedTuple):
-    """What a block adds to the ledger's history beside its transactions."""
+    """A block's encoded outcomes and AML findings."""
 
     outcomes: list[bytes]
-    """One encoded `Outcome` or `Outcome2` for each transaction."""
+    """One encoded `Outcome` or `Outcome2` per transaction."""
     findings: Sequence[bytes]
-    """In version 2, for each transaction the encoded `ShownFindings`, empty where no rule ran. Of version 1 there are none."""
+    """One encoded `ShownFindings` per transaction, empty if no rule ran. Unused in version 1."""
 
 
 Accounts: TypeAlias = Mapping[bytes, Account | None]
 
 
 def _first(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
-    """Version 1. Every outcome is final."""
+    """Encode a block's outcomes as version 1 leaves, which are always final."""
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
-    # A tuple in the order of `Outcome`: it encodes to the same bytes, and costs half as much to make.
+    # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
     outcomes = [
         encode(
             (
@@ -73,7 +78,7 @@ def _first(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> 
 
 
 def _second(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
-    """Version 2. The outcome of a payment that waits is not final."""
+    """Encode a block's outcomes as version 2 leaves. A held payment's outcome is not final."""
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
     findings = _findings(block, made, accounts)
     hashes = commitments_to(findings)
@@ -114,7 +119,10 @@ _WAITS: Final = min(INTERIM)
 
 
 def leaves_of_ended(block: BlockInput, ended: Sequence[Ended]) -> list[bytes]:
-    """Return the leaves of payments of earlier blocks that ended in this one. They follow those of its transactions."""
+    """Encode the outcomes of the held payments that this block resolved.
+
+    These leaves follow the leaves of the block's own transactions.
+    """
     begin, kind = len(block.transactions), NUMBER_OF[Payment]
     return [
         OUTCOME.encode(
@@ -140,9 +148,12 @@ def leaves_of_ended(block: BlockInput, ended: Sequence[Ended]) -> list[bytes]:
 
 
 def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> list[bytes]:
-    """Return what the rules found on each transaction, blinded and encoded; empty where none ran."""
+    """Return each transaction's blinded and encoded AML findings, or empty bytes if no rule ran."""
     seeds = [
-        present(accounts[checked.transaction.account], "rules ran for no account").seed
+        present(
+            accounts[checked.transaction.account],
+            "a transaction has AML findings, but its account does not exist",
+        ).seed
         + checked.digest
         if decision.findings
         else b""
@@ -178,4 +189,6 @@ LEAVES: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Lea
     1: _first,
     2: _second,
 }
-"""Version (`Level.leaf`) → what makes such leaves. The accounts are those that the block has read."""
+"""The leaf encoder for each version (`Level.leaf`). It receives the accounts that the block
+read.
+"""

@@ -1,9 +1,15 @@
-"""The levels of the ledger: everything in which one differs from the next, as data. A running network is raised from one to the next (`raising`).
+"""The table of protocol levels, which describes as data how each level differs from the last.
 
-To change what blocks do, follow `CHANGING.md`. A block is proposed, judged, executed and priced under the level of its parent's state, whatever release its nodes run. A level that a
-network has reached never changes: a later one brings what is new. Its `meaning` is one digest over its line in the table, which holds the
-end of its golden history, so two releases that mean different things by a level cannot both be ready for it.
-Level 1 is what every network begins with. Its ledgers have no record `level`.
+A running network upgrades one level at a time (see `tallystick.contracts.raising`). To change block
+execution, follow `CHANGING.md`.
+
+A block is proposed, validated, executed and costed under the level of its parent state, regardless
+of the release that a node runs. A level that a network has reached never changes; new behaviour
+requires a new level. A level's `meaning` is a digest of its table entry, which includes the final
+hash of its golden history. Two releases that implement a level differently therefore cannot both
+report readiness for it.
+
+Every network starts at level 1, where the ledger has no `level` record.
 """
 
 from typing import Annotated, Final, Literal
@@ -16,11 +22,11 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.faults import Refused, broken
 
 LEVEL_KEY: Final = b"level"
-"""Key of the record that says which level a ledger is at."""
+"""The key of the state record that holds the ledger's protocol level."""
 
 
 class LevelRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The value of the record `level`."""
+    """The state record that holds the ledger's protocol level."""
 
     format: Literal[1]
     level: Annotated[int, Meta(ge=2, lt=2**16)]
@@ -30,30 +36,40 @@ LEVEL: Final = Codec(LevelRecord, bytes_max=16)
 
 
 class Level(Struct, array_like=True, frozen=True):
-    """What one level brings. Everything here is part of its meaning.
+    """The definition of one protocol level. Every field is covered by the level's digest.
 
-    Code asks the fields and never compares numbers of levels. Where no field says yet what shall differ, add one at the end; its default
-    is what the levels before did, so their lines and meanings stay as they are.
+    Code must test these fields and never compare level numbers. To introduce a new difference,
+    append a field whose default is the behaviour of the earlier levels, so that their digests stay
+    the same.
     """
 
     number: int
     kinds: tuple[tuple[int, str], ...]
-    """The kinds that blocks may hold: number, and the name of the contract that executes it (`machine`). The raise is in no level's
-    list: every level can be left by it, a faulty one as well."""
+    """The allowed transaction types, as (number, contract name in `tallystick.contracts.machine`).
+
+    `RaiseLevel` is never listed: it is allowed at every level, so that even a faulty level can be
+    upgraded.
+    """
     records: tuple[tuple[str, int], ...]
-    """The records that blocks may write: the first part of the key, and the format."""
+    """The record types that blocks may write, as (key prefix, format version)."""
     leaf: int
-    """Version of the leaves of the receipts tree."""
+    """The version of the receipts tree's leaves."""
     golden: str
-    """The end of the level's golden history, in hexadecimal (`tests/vectors/levels`): every byte that it executed to goes into it."""
+    """The final hash of the level's golden history (`tests/vectors/levels`), in hex.
+
+    It covers every byte that executing the history produces.
+    """
     aml: int = 1
-    """Version of the judgement that the AML rules pass on a payment (`aml.evaluate.JUDGEMENTS`)."""
+    """The version of the AML evaluation (see `tallystick.contracts.aml.evaluate.JUDGEMENTS`)."""
     limits: tuple[int, ...] = (1, 4)
-    """Rules whose limits can be changed."""
+    """The AML rules whose limits can be changed."""
     roles: tuple[str, ...] = ("compliance", "governor", "successor")
-    """Roles that can be given away."""
+    """The roles that can be assigned."""
     lapses: bool = False
-    """Whether things end when the window of their deadline closes. Then the block of a raise, which runs nothing of the level, closes none."""
+    """Whether held payments and attestations expire when their expiry window closes.
+
+    If so, an upgrade block closes no windows, because it runs none of the level's logic.
+    """
 
 
 _FIRST_KINDS: Final = (
@@ -143,7 +159,7 @@ LEVELS: Final = {
         ),
     )
 }
-"""Every level that this release knows, by its number."""
+"""All protocol levels that this release supports, by number."""
 
 NEWEST: Final = max(LEVELS)
 
@@ -152,9 +168,13 @@ _LINE: Final = Codec(Level, bytes_max=65_536)
 
 
 def meaning_of(level: Level) -> bytes:
-    """Return what the level means, as 32 bytes. A raise names them, and so does each member that says it is ready."""
+    """Return the 32-byte digest of a protocol level's definition.
+
+    The upgrade transaction and each validator's readiness statement include this digest.
+    """
     line = astuple(level)
-    # Fields that came later are left out while all from there on have their defaults: else a new field would change every meaning.
+    # Omit trailing fields that have their default value. Otherwise adding a field would change the
+    # digest of every level.
     for default in reversed(level.__struct_defaults__):
         if line[-1] != default:
             break
@@ -163,27 +183,28 @@ def meaning_of(level: Level) -> bytes:
 
 
 def level_in(record: bytes | None) -> Level:
-    """Return the level that a ledger with this record `level` is at; None: it has none.
+    """Return the protocol level stored in a `level` record, or level 1 if `record` is None.
 
-    Raises `InvariantError` if this release does not know the level: it must not execute the next block.
+    Raises `InvariantError` if this release does not support the level, because it must not execute
+    the next block.
     """
     if record is None:
         return LEVELS[1]
     try:
         number = LEVEL.decode(record).level
     except Refused as refused:
-        broken("the record of the level does not decode", detail=refused.detail)
+        broken("cannot decode the protocol level record", detail=refused.detail)
     return LEVELS.get(number) or broken(too_new(number))
 
 
 def too_new(number: int) -> str:
-    """Return what people are told by a release that is too old for the network's level."""
+    """Return the error message for a release that is too old for the network's protocol level."""
     return (
-        f"this network is at level {number}, and this release knows levels up to {NEWEST}: install a newer release."
-        f" Nothing is damaged"
+        f"this network is at protocol level {number}, but this release supports levels up to "
+        f"{NEWEST}: install a newer release. No data is damaged"
     )
 
 
 def format_of(level: Level, record: str) -> int:
-    """Return the format in which a level writes the records of this name."""
+    """Return the format version in which `level` writes the given record type."""
     return dict(level.records)[record]

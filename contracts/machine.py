@@ -1,10 +1,13 @@
-"""Checks a block and executes its transactions, one after the other. Pure and integer-only.
+"""Validates a block and executes its transactions in order, using pure integer-only code.
 
-`check_block` says whether a block may stand on its parent's state. `execute_block` gives each of its transactions exactly one
-outcome, and never raises for a bad one. A transaction is checked in this order: account, keys, id, then the rules of its kind.
-Keys come before the id, so that nobody but the account's holders can use up one of its ids. The id comes before the rest, since
-a used id is rejected whatever the transaction says.
-Not here: decoding and signature checks (admission in `node.core`), trees and roots (`network.proofs`), consensus.
+`check_block` determines whether a block is valid on its parent state. `execute_block` gives each
+transaction exactly one outcome and never raises for a bad transaction. The checks run in this
+order: account, keys, id, then the rules of the transaction type. Keys are checked before the id so
+that only the account's key holders can use up its ids. The id is checked before the remaining rules
+because a used id is rejected regardless of content.
+
+Decoding and signature verification happen on admission, in `tallystick.node.core`. Merkle trees and
+roots are in `tallystick.network.proofs`.
 """
 
 from collections.abc import Callable, Sequence
@@ -61,24 +64,30 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.codec import KIND_OF
 
 WORK_SIGNATURE: Final = 10
-"""Work units of one signature check, about 40 µs: one unit is about 4 µs."""
+"""The execution cost of verifying one signature (about 40 µs). One cost unit is about 4 µs."""
 WORK_RECORD: Final = 2
-"""One record read, changed and hashed into the state tree."""
+"""The execution cost of reading, updating and hashing one state record."""
 WORK_KEY: Final = 1
-"""One new public key parsed."""
+"""The execution cost of parsing one new public key."""
 
 WORK_VOTE_KEYS: Final = 32
-"""One vote key checked, about 130 µs, in units of `WORK_KEY`."""
+"""The cost of checking one vote key (about 130 µs), in units of `WORK_KEY`."""
 
 WORK_CHECKPOINT_KEY: Final = 750
-"""One checkpoint key's proof of possession checked, about 3 ms, in units of `WORK_KEY`. A change of members counts it once, however many keys
-it brings: several are checked only for the governor, and if each counted, anybody could fill a block with the keys of one transaction."""
+"""The cost of verifying a checkpoint key's proof of possession (about 3 ms), in `WORK_KEY` units.
+
+A validator set change is charged once, however many keys it contains. Multiple keys are verified
+only for the governor, and a charge per key would let any sender fill a block with one transaction.
+"""
 
 WORK_LIMITS: Final = 2_000
-"""The record of a thousand limits read, changed, written and read for the next block, about 8 ms, in units of `WORK_KEY`."""
+"""The cost of updating and reloading a record of 1,000 limits (about 8 ms), in `WORK_KEY` units."""
 
 WORK_PAYMENT_ENDS: Final = 16
-"""A payment read that waited, its money moved and its outcome written, about 60 µs, in units of `WORK_KEY`."""
+"""The cost of resolving a held payment (about 60 µs), in units of `WORK_KEY`.
+
+This covers reading the payment, moving its funds and writing its outcome.
+"""
 
 Contract = Callable[[WorkingSet, Any, Account], Decision]
 
@@ -95,46 +104,54 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "attest": attest,
     "appoint": appoint,
 }
-"""By the names that the table of levels has for them."""
+"""The contracts, keyed by their names in the protocol level table."""
 
 
 class _Contracts(dict[type, Contract]):
-    """Kind of transaction → the contract that executes it."""
+    """Maps each transaction type to the contract that executes it."""
 
     def __missing__(self, kind: type) -> Contract:
-        broken("a block holds a kind that its level does not have", kind=kind.__name__)
+        broken(
+            "the block contains a transaction type that its protocol level does not support",
+            kind=kind.__name__,
+        )
 
 
 _EXECUTED_BY: Final = {
     number: _Contracts({KIND_OF[kind]: _CONTRACTS[name] for kind, name in level.kinds})
     for number, level in LEVELS.items()
 }
-"""By the number of the level."""
+"""The contracts of each protocol level, keyed by level number."""
 
 _RAISING: Final = _Contracts({RaiseLevel: raise_level})
-"""Of a block that raises the level, at every level."""
+"""The only contract that runs in a protocol upgrade block, at any level."""
 
 
 def kinds_of(level: Level) -> AbstractSet[type]:
-    """Return the kinds of transaction that blocks of this level may hold, beside a raise in a block of its own."""
+    """Return the transaction types allowed at `level`, excluding `RaiseLevel`, which always is."""
     return frozenset(_EXECUTED_BY[level.number])
 
 
 def work_of(transaction: Transaction) -> int:
-    """Return the work units of one transaction. They depend on its bytes alone."""
+    """Return the execution cost of a transaction, which depends only on its bytes."""
     keys = 0 if type(transaction) in _PAYS else _new_keys(transaction)
     return _work(1, len(transaction.witnesses), keys)
 
 
 def work_of_all(transactions: Sequence[Transaction]) -> int:
-    """Return the sum of `work_of`, in one go: nearly all transactions are payments, which bring no keys."""
+    """Return the total execution cost of `transactions`.
+
+    This is faster than summing `work_of`, because most transactions are payments and add no keys.
+    """
     signatures = sum([len(each.witnesses) for each in transactions])
     keys = sum([_new_keys(each) for each in transactions if type(each) not in _PAYS])
     return _work(len(transactions), signatures, keys)
 
 
 def _work(transactions: int, signatures: int, keys: int) -> int:
-    """Return the work units of so many transactions. Each touches two records, whatever its kind."""
+    """Return the execution cost for the given counts. Each transaction is charged for two
+    records.
+    """
     return WORK_SIGNATURE * signatures + 2 * WORK_RECORD * transactions + WORK_KEY * keys
 
 
@@ -142,7 +159,7 @@ _PAYS: Final = frozenset((Transfer, Payment))
 
 
 def _new_keys(transaction: Transaction) -> int:
-    """Return what the new keys of one transaction cost, in units of `WORK_KEY`."""
+    """Return a transaction's type-specific cost, such as for new keys, in units of `WORK_KEY`."""
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         return len(transaction.keys)
     if isinstance(transaction, ChangeMembers | ActivateSpare):
@@ -161,10 +178,11 @@ def _new_keys(transaction: Transaction) -> int:
 
 
 def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
-    """Return why this block may not stand on this parent's state, or None if it may.
+    """Return the reason why a block is invalid on its parent state, or None if it is valid.
 
-    Reasons: BLOCK_TOO_LARGE, WRONG_CHAIN, WRONG_LANE, PAST_DEADLINE, TOO_FAR_DEADLINE, ALREADY_ORDERED, NOT_AT_THIS_LEVEL, and of a
-    raise RAISE_NOT_ALONE and whatever keeps it from settling.
+    The possible reasons are BLOCK_TOO_LARGE, WRONG_CHAIN, WRONG_LANE, PAST_DEADLINE,
+    TOO_FAR_DEADLINE, ALREADY_ORDERED and NOT_AT_THIS_LEVEL. A protocol upgrade block can also fail
+    with RAISE_NOT_ALONE or with any reason that rejects the upgrade.
     """
     transactions, parameters = block.transactions, block.parameters
     count = len(transactions)
@@ -175,7 +193,8 @@ def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
         return RejectReason.NOT_AT_THIS_LEVEL
     if count > parameters.block_transactions_max:
         return RejectReason.BLOCK_TOO_LARGE
-    # A block of one is always small enough, or its transaction could never be ordered.
+    # A block with a single transaction is exempt, or an expensive transaction could never be
+    # ordered.
     work = work_of_all([checked.transaction for checked in transactions])
     if count > 1 and work > parameters.block_work_max:
         return RejectReason.BLOCK_TOO_LARGE
@@ -188,7 +207,7 @@ def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
 
 
 def _raise_fault(state: StateReader, block: BlockInput) -> RejectReason | None:
-    """Return why the one transaction of this block, a raise, would not settle in it, or None."""
+    """Return the reason why the block's protocol upgrade would fail, or None if it would settle."""
     checked = block.transactions[0]
     fault = _ordering_fault(state, block, {checked.body_id})
     if fault is not None:
@@ -200,7 +219,7 @@ def _raise_fault(state: StateReader, block: BlockInput) -> RejectReason | None:
 def _ordering_fault(
     state: StateReader, block: BlockInput, body_ids: AbstractSet[bytes]
 ) -> RejectReason | None:
-    """Return the fault of the first transaction that may not be ordered in this block, or None."""
+    """Return the reason for the first transaction that cannot be ordered in this block, or None."""
     chain, lane, time_ms = block.chain, block.lane, block.time_ms
     validity_ms = block.parameters.max_validity_ms
     earliest_ms, latest_ms = orderable_until(time_ms, validity_ms)
@@ -222,14 +241,15 @@ def _ordering_fault(
 
 
 def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
-    """Execute a block that passed `check_block`. Return all that it changes, and one outcome for each transaction.
+    """Execute a block that passed `check_block`, and return its state changes and outcomes.
 
-    The same state and block give the same result on every node. Raises only `InvariantError`, for a bug of our own.
+    The result is deterministic: the same state and block give the same result on every node. Raises
+    only `InvariantError`, which indicates a bug.
     """
     working, entries_max = WorkingSet(state, block), block.parameters.block_transactions_max
     level, contracts = working.level, _EXECUTED_BY[working.level.number]
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
-        # Nothing else of the present level runs, and its receipt has the first form.
+        # An upgrade block runs no other logic of the current level and has a version 1 receipt.
         if level.lapses:
             entries_max = 0
         level, contracts = LEVELS[1], _RAISING
@@ -264,7 +284,10 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
 
 
 def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contracts) -> Decision:
-    """Execute one transaction and return its outcome. If the account's keys signed it and its id is free, it takes the id."""
+    """Execute one transaction and return its result.
+
+    The transaction uses up its id if the account's keys signed it and the id is unused.
+    """
     transaction = checked.transaction
     payer = working.accounts[transaction.account]
     if payer is None:

@@ -1,8 +1,12 @@
-"""Changes the members: by the governor, or by a bank that replaces its own member with a spare id that was approved beforehand.
+"""Contracts that change the validator set.
 
-At most one change settles in a block, and that block is the last of its epoch. The new members vote from the next block on, which is
-proposed only when this one is final. An id or a key that belonged to a member once is never used again.
-Not here: how the engine stops at the last block of an epoch (`consensus`, `node.core`).
+The governor can add and remove validators, and a bank can replace its own validator with a
+pre-approved spare id. At most one change settles per block, and that block ends its epoch. The new
+set votes from the next block, which is proposed only after this one is final. Validator ids and
+keys are never reused.
+
+Stopping consensus at the end of an epoch is handled in `tallystick.consensus` and
+`tallystick.node.core`.
 """
 
 from tallystick.contracts import decisions
@@ -34,7 +38,7 @@ from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 
 
 def first_membership(genesis: Genesis) -> dict[bytes, bytes]:
-    """Return the record of the members of epoch 0, by its key."""
+    """Return the state record for the validator set of epoch 0, as a key-value mapping."""
     members = tuple(sorted(genesis.members, key=lambda entry: entry.id))
     spares = tuple(sorted(genesis.spares, key=lambda each: each.id))
     named = {each.member: each.key for each in genesis.checkpoint_keys}
@@ -44,10 +48,11 @@ def first_membership(genesis: Genesis) -> dict[bytes, bytes]:
 
 
 def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> Decision:
-    """Let members leave and join, and approve spare ids, as the governor wants.
+    """Apply the governor's request to add or remove validators and approve spare ids.
 
-    Settled, or the first of NOT_PERMITTED, EPOCH_CLOSING, TOO_MANY_EPOCHS, UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT,
-    MEMBER_KEY_USED, BAD_VOTE_KEY, MEMBER_COUNT, TOO_MANY_SPARES, BAD_CHECKPOINT_KEY.
+    Rejects with the first that applies of NOT_PERMITTED, EPOCH_CLOSING, TOO_MANY_EPOCHS,
+    UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT, MEMBER_KEY_USED, BAD_VOTE_KEY,
+    MEMBER_COUNT, TOO_MANY_SPARES and BAD_CHECKPOINT_KEY.
     """
     now = _membership(working)
     if not governs(working, change.account):
@@ -85,10 +90,10 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
 
 
 def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -> Decision:
-    """Put a spare id with new keys in the place of the bank's own member, as the bank's root account wants.
+    """Replace a bank's validator with a spare id and new keys, at its root account's request.
 
-    Settled, or the first of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING, TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED,
-    BAD_VOTE_KEY, BAD_CHECKPOINT_KEY.
+    Rejects with the first that applies of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING,
+    TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY and BAD_CHECKPOINT_KEY.
     """
     now = _membership(working)
     old = next((entry for entry in now.members if entry.id == wish.member), None)
@@ -115,19 +120,19 @@ def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -
 
 
 def _membership(working: WorkingSet) -> Membership:
-    """Return the members as the parent's state has them. Every ledger has this record from height 0 on."""
+    """Return the parent state's validator set record, which exists from height 0."""
     now = own(MEMBERSHIP, working.state.record(MEMBERS_KEY))
-    return present(now, "a ledger without a record of its members")
+    return present(now, "the ledger has no validator set record")
 
 
 def _used_ids(now: Membership) -> set[NodeId]:
-    """Return the ids of members, spares and former members."""
+    """Return the ids of all current validators, former validators and spares."""
     members, spares = {each.id for each in now.members}, {each.id for each in now.spares}
     return members | spares | {each.id for each in now.retired}
 
 
 def _keys_are_fresh(now: Membership, joining: tuple[MemberEntry, ...]) -> bool:
-    """Return True if no key of the joining members belongs or belonged to a member, and none stands twice."""
+    """Return whether the joining validators' keys are distinct and have never been used before."""
     vote_keys = {each.vote_key for each in now.members} | {each.vote_key for each in now.retired}
     tls_keys = {each.tls_key_hash for each in now.members}
     tls_keys |= {each.tls_key_hash for each in now.retired}
@@ -140,9 +145,10 @@ def _keys_are_fresh(now: Membership, joining: tuple[MemberEntry, ...]) -> bool:
 
 
 def _may_sign_checkpoints(now: Membership, brought: tuple[CheckpointKey, ...], joining: int) -> bool:  # fmt: skip
-    """Return True if each joining member brings a new checkpoint key and a valid proof that it holds the secret.
+    """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
-    Always True in a network without checkpoint keys. Called last, since checking a proof takes 3 ms.
+    Always True in a network without checkpoint keys. Call this last, because verifying a proof
+    takes 3 ms.
     """
     if not now.checkpoint_keys:
         return True
@@ -160,7 +166,7 @@ def _closes(
     spares: tuple[SpareEntry, ...],
     brought: tuple[CheckpointKey, ...],
 ) -> Decision:
-    """Write the members of the next epoch, which makes this block the last of its own. Settled."""
+    """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
     retired = [Retired(entry.id, entry.vote_key, entry.tls_key_hash) for entry in left]
     members = tuple(sorted(voting, key=lambda entry: entry.id))
     keys = dict(zip([entry.id for entry in now.members], now.checkpoint_keys, strict=False))

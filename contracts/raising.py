@@ -1,10 +1,15 @@
-"""Raises the level of the ledger, by one, from the next block on (`levels` says what each level brings).
+"""The contract that upgrades the ledger to the next protocol level, effective from the next block.
 
-A raise stands alone in its block, and the block is valid only if the raise settles on its parent's state: members of an older release
-halt at it, so nobody but the governor may bring it about. It carries the word of one member more than a quorum that their nodes know
-the level. That word is checked against the block's time and the parent's members, and so the same by everybody, now and later: what a
-node happens to know of its peers plays no part, since a raise that is prepared must be voted for by whoever hears of it.
-The block runs nothing else of the present level, so that a faulty level can be left as well.
+`tallystick.contracts.levels` defines the levels. An upgrade must be the only transaction in its
+block, and the block is valid only if the upgrade settles on the parent state. Validators on an
+older release halt at that block, so only the governor may cause it.
+
+The transaction carries readiness statements signed by a quorum plus one of the validators. They are
+checked against the block time and the parent's validator set, so every node gets the same result at
+any time. A node's own knowledge of its peers is not used, because every validator must be able to
+vote for an upgrade that is already prepared.
+
+The block runs no other logic of the current level, so even a faulty level can be upgraded.
 """
 
 from typing import Final
@@ -39,15 +44,21 @@ from tallystick.network.wire.signing import ready_message
 from tallystick.network.wire.transactions import RaiseLevel
 
 MORE_THAN_A_QUORUM: Final = 1
-"""So many members more than a quorum must be ready, as long as there are so many: the network survives a failure after the raise, too."""
+"""How many validators beyond a quorum must be ready for an upgrade, if the set is large enough.
+
+The margin lets the network survive one failure after the upgrade.
+"""
 
 
 def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
-    """Raise the level, as the governor's root account wants.
+    """Apply the governor's request to upgrade to the next protocol level.
 
-    Settled, or the first of NOT_PERMITTED, WRONG_LEVEL, OTHER_MEANING, TOO_FEW_READY.
+    Rejects with the first that applies of NOT_PERMITTED, WRONG_LEVEL, OTHER_MEANING and
+    TOO_FEW_READY.
     """
-    now = present(own(MEMBERSHIP, working.state.record(MEMBERS_KEY)), "a ledger without members")
+    now = present(
+        own(MEMBERSHIP, working.state.record(MEMBERS_KEY)), "the ledger has no validator set record"
+    )
     if not governs(working, wish.account):
         return decisions.NOT_PERMITTED
     level = LEVELS.get(wish.level)
@@ -62,10 +73,10 @@ def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
 
 
 def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
-    """Return the records that a raise to this level writes.
+    """Return the state records that an upgrade to `level` writes.
 
-    The members are written again in the level's own format, without another change: releases from before level 2 refuse format 2 when they
-    start, join and restore, where they would otherwise go on by the rules that they know.
+    The validator set is rewritten unchanged in the new level's format. Releases that predate level
+    2 refuse format 2 when they start, join or restore, instead of continuing under the old rules.
     """
     members = replace(now, format=format_of(level, "members"))
     return {
@@ -75,12 +86,14 @@ def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
 
 
 def ready_wanted(members: MemberSet) -> int:
-    """Return how many of these members must be ready: one more than a quorum, or all."""
+    """Return how many validators must be ready for an upgrade: a quorum plus one, or all if
+    fewer.
+    """
     return min(len(members), members.quorum + MORE_THAN_A_QUORUM)
 
 
 def _enough_ready(working: WorkingSet, wish: RaiseLevel, now: Membership) -> bool:
-    """Return True if enough members signed that they are ready, and all that stands there is genuine and counts now."""
+    """Return whether there are enough readiness statements and all are authentic and unexpired."""
     members = MemberSet.of(now.voting(), working.engine)
     if len(wish.ready) < ready_wanted(members):
         return False

@@ -1,6 +1,7 @@
-"""Holds a payment that may wait against its fraud score. A Transfer is never asked for one.
+"""Applies the fraud score rule to a `Payment`. A `Transfer` is never scored.
 
-Not here: what the rule makes of a score (`aml.rules.scores`), who may give scores (`attesting`).
+The rule is in `tallystick.contracts.aml.rules.scores`, and scores are recorded by
+`tallystick.contracts.attesting`.
 """
 
 from tallystick.contracts.aml.model import HOLD
@@ -21,9 +22,11 @@ def scored(
     findings: tuple[Finding, ...],
     reason: RejectReason | None,
 ) -> tuple[tuple[Finding, ...], RejectReason | None]:
-    """Return the other rules' findings with this one's, and why the payment may not pass; None: it may.
+    """Add the fraud score finding to a payment's findings.
 
-    The score objects only where `people` lets somebody decide, so it is never why a payment is rejected.
+    Returns the findings and the reason to stop the payment, or None as the reason if it may
+    proceed. A score stops a payment only if the review limit `people` covers its amount, so a score
+    never causes a rejection.
     """
     record = attested(working, Subject.SCORE, working.taken[payment.account + payment.id])
     people_decide = people is not None and payment.amount_minor <= people.limit_minor

@@ -1,9 +1,10 @@
-"""The ledger's records, their keys and encoding, and `WorkingSet`: the parent's state as one block changes it.
+"""The ledger's state records, their keys and encodings, and the `WorkingSet` that a block modifies.
 
-An account's record holds its balances and its AML windows, so a payment touches two records. A block changes copies; the parent's
-state stays as it is.
-Not here: the Merkle tree over the records (`network.proofs`), the state after blocks that are not final yet (`node.core`), who may
-change what (the contracts).
+An account record holds both balances and AML totals, so a payment touches only two records. A block
+modifies copies and never changes the parent state.
+
+The Merkle tree over the records is in `tallystick.network.proofs`, and the state of blocks that are
+not yet final is in `tallystick.node.core`. The individual contracts enforce permissions.
 """
 
 from collections.abc import Sequence
@@ -48,7 +49,7 @@ MEMBERS_KEY = b"members"
 
 
 def account_key(account: bytes) -> bytes:
-    """Return the key of an account's record. `account`: its id, 20 bytes."""
+    """Return the state key for a 20-byte account id."""
     return b"account/" + account
 
 
@@ -61,7 +62,7 @@ def participant_key(participant: int) -> bytes:
 
 
 class _AccountRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The value of an account's record. Asset codes ascend. A balance stays in it for ever, also when it is back at zero."""
+    """The stored form of an account, sorted by asset code. Balances that reach zero are kept."""
 
     format: Literal[1]
     participant: U32
@@ -76,31 +77,42 @@ class _AccountRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 
 ACCOUNT = Codec(_AccountRecord, bytes_max=65_536)
-"""64 assets with full windows of 25 buckets need about 40,000 bytes."""
+"""The codec for account records. 64 assets with 25 AML buckets each need about 40,000 bytes."""
 
 
 class Account(Struct, array_like=True, tag=1, gc=False):
-    """One account in memory. Its fields stand in the order of its record, so that decoding takes one step. Copy it before you change it."""
+    """An account in memory. Copy it before modifying it.
+
+    The fields are in record order, so decoding takes a single step.
+    """
 
     participant: int
     serial: int
-    """0 is the participant's root account."""
+    """The account's number within its participant. The root account is 0."""
     tier: int
     threshold: int
     keys: tuple[bytes, ...]
     balances: tuple[tuple[str, int], ...] = ()
-    """(asset code, minor units), by code. Never negative."""
+    """(asset code, balance in minor units), sorted by code. Balances are never negative."""
     sent: tuple[tuple[str, Window], ...] = ()
-    """(asset code, what left in the rolling 24 hours), by code."""
+    """(asset code, amounts sent in the last 24 hours), sorted by code."""
     began: int = 0
-    """How many of its payments have ever begun to wait. The record has this and the next field from the first one on."""
+    """The number of this account's payments that have ever been held.
+
+    The record includes `began` and `ended` only after the first hold.
+    """
     ended: int = 0
-    """How many of them wait no more. What proves a statement whole is that both numbers are in the record."""
+    """The number of held payments that have been resolved.
+
+    Together with `began`, it lets a statement prove that it is complete.
+    """
     seed: bytes = b""
-    """16 random bytes that blind the account's leaf in the state tree; kept beside the record, not in it."""
+    """16 random bytes that blind the account's leaf in the state tree. Stored outside the
+    record.
+    """
 
     def balance(self, code: str) -> int:
-        """Return how much the account holds of an asset, in minor units. 0 if it never held any."""
+        """Return the account's balance of an asset in minor units, or 0 if it never held any."""
         for held, amount_minor in self.balances:
             if held == code:
                 return amount_minor
@@ -110,7 +122,9 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         self.balances = _with(self.balances, code, amount_minor)
 
     def window(self, code: str) -> Window | None:
-        """Return what the account sent of an asset, by the hour. None if it never sent any."""
+        """Return the account's hourly outgoing totals for an asset, or None if it never sent
+        any.
+        """
         for sent, window in self.sent:
             if sent == code:
                 return window
@@ -120,7 +134,7 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         self.sent = _with(self.sent, code, window)
 
     def encode(self) -> bytes:
-        """Return the value of the account's record. Equal accounts give equal bytes; the seed is not in them."""
+        """Return the canonical encoding of the account record, which excludes the seed."""
         if self.began:
             return _encode((1, *astuple(self)[:-1]))
         return _encode(
@@ -138,13 +152,18 @@ class Account(Struct, array_like=True, tag=1, gc=False):
 
     @classmethod
     def decode(cls, value: bytes, seed: bytes) -> "Account":
-        """Return the account of a record that somebody else sent, as in a snapshot. Raises `Refused` unless `encode` could have made it."""
+        """Decode an account record from an untrusted source, such as a snapshot.
+
+        Raises `Refused` if the bytes are not a valid canonical encoding.
+        """
         if len(value) > ACCOUNT.bytes_max:
             raise Refused(RejectReason.OVERSIZED, bytes=len(value), bytes_max=ACCOUNT.bytes_max)
         record = ACCOUNT.decode_own(value)
         for entries in (record.balances, record.sent):
             if len(entries) > 1 and any(a[0] >= b[0] for a, b in pairwise(entries)):
-                raise Refused(RejectReason.NON_CANONICAL, "asset codes must ascend")
+                raise Refused(
+                    RejectReason.NON_CANONICAL, "asset codes must be unique and in ascending order"
+                )
         for _, window in record.sent:
             window.check()
         account = cls.decode_own(value, seed)
@@ -154,13 +173,15 @@ class Account(Struct, array_like=True, tag=1, gc=False):
 
     @staticmethod
     def decode_own(value: bytes, seed: bytes) -> "Account":
-        """Return the account of a record that is known to be genuine: our own, or proven by a certified state root."""
+        """Decode a trusted account record: one written locally or covered by a certified state
+        root.
+        """
         account = _decode_own(value)
         account.seed = seed
         return account
 
     def copy(self) -> "Account":
-        """Return a copy that may be changed. It shares its fields' values, which are immutable."""
+        """Return a shallow copy that is safe to modify, because all field values are immutable."""
         return self.__copy__()  # type: ignore[attr-defined, no-any-return]  # what `copy.copy` calls, for a third of its time
 
 
@@ -169,34 +190,34 @@ _decode_own = Codec(Account, ACCOUNT.bytes_max).decode_own
 
 
 def _with(entries: tuple[tuple[str, T], ...], code: str, value: T) -> tuple[tuple[str, T], ...]:
-    """Return the entries, sorted by code, with `value` as the one of `code`."""
-    if len(entries) == 1 and entries[0][0] == code:  # nearly always
+    """Return `entries` with the value for `code` set to `value`, sorted by code."""
+    if len(entries) == 1 and entries[0][0] == code:  # the common case
         return ((code, value),)
     return tuple(sorted({**dict(entries), code: value}.items(), key=itemgetter(0)))
 
 
 class Asset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The value of an asset's record; its code is in the key."""
+    """The state record of an asset. The asset code is part of the key."""
 
     format: Literal[1]
     exponent: Annotated[int, Meta(ge=0, le=bounds.ASSET_EXPONENT_MAX)]
     issuer: U32
-    """The participant whose root account may issue; nobody else may."""
+    """The participant whose root account has the sole right to issue the asset."""
     supply_cap_minor: U63
     supply_minor: U63
 
 
 class Participant(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The value of a participant's record."""
+    """The state record of a participant."""
 
     format: Literal[1]
     name: Name
     next_serial: U63
-    """Serial number of the next account that it opens."""
+    """The serial number of the next account that the participant opens."""
 
 
 class Retired(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The id and the keys of a member that left. No member may have any of them again."""
+    """The id and keys of a former validator, none of which may be reused."""
 
     id: MemberId
     vote_key: Hash
@@ -204,20 +225,27 @@ class Retired(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class Membership(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The value of the record `members`: who votes now, who did before, and which spare ids are approved. Every list is sorted by id."""
+    """The `members` record: current validators, former validators and spare ids, each sorted by
+    id.
+    """
 
     format: Literal[1, 2]
-    """2 from level 2 on, with the same fields: a release that does not know the level refuses the record, and so the ledger."""
+    """Format 2 is used from level 2 and has the same fields.
+
+    Releases that predate level 2 refuse it, and therefore refuse the ledger.
+    """
     epoch: U63
     governor: U32
     members: Annotated[tuple[MemberEntry, ...], Meta(min_length=1, max_length=bounds.MEMBERS_MAX)]
     spares: Annotated[tuple[SpareEntry, ...], Meta(max_length=bounds.SPARES_MAX)]
     retired: Annotated[tuple[Retired, ...], Meta(max_length=2**16)]
     checkpoint_keys: Annotated[tuple[BlsKey, ...], Meta(max_length=bounds.MEMBERS_MAX)]
-    """One for each member, in the order of `members`; empty in a network without checkpoints."""
+    """One key per validator, in the order of `members`. Empty if the network has no checkpoints."""
 
     def voting(self) -> EpochMembers:
-        """Return the members who vote. The last block of an epoch has their digest in `Result.next_epoch`."""
+        """Return the validator set, whose digest is `Result.next_epoch` in the previous epoch's
+        last block.
+        """
         return EpochMembers(self.epoch, self.members, self.checkpoint_keys)
 
 
@@ -227,40 +255,48 @@ PARTICIPANT = Codec(Participant, bytes_max=512)
 
 
 class StateReader(Protocol):
-    """Reads the state of a block's parent. Callers never change what it returns."""
+    """Read access to the state of a block's parent. Callers must not modify returned values."""
 
     def account(self, account: bytes, /) -> Account | None:
-        """Return the account with this id, or None."""
+        """Return the account with this id, or None if it does not exist."""
         ...
 
     def record(self, key: bytes, /) -> bytes | None:
-        """Return the value of a record that is not an account's, or None."""
+        """Return the value of a non-account record, or None if it does not exist."""
         ...
 
     def taken(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
-        """Return which of these (account ‖ id) were taken in blocks of `since_ms` or later, each with the digest that took it."""
+        """Return the (account ‖ id) keys used at or after `since_ms`, each with the digest that
+        used it.
+        """
         ...
 
     def rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
-        """Return which of these transactions were ordered, and rejected before they took their (account, id)."""
+        """Return the subset of `body_ids` that were ordered but rejected without using their id."""
         ...
 
     def consumed(self, start_ms: int, begin: int, end: int, /) -> Sequence[bytes]:
-        """Return entries `begin` … `end` - 1, in ascending order, of the window that begins at `start_ms`.
+        """Return sorted entries `begin` to `end - 1` of the expiry window that starts at
+        `start_ms`.
 
-        Called for a window that no block may order into any more, until it is closed.
+        Called only for a window that can no longer receive entries and is not yet closed.
         """
         ...
 
 
 def level_of(state: StateReader) -> Level:
-    """Return the level of a state, which its child block is judged and executed by. `InvariantError` if this release does not know it."""
+    """Return the protocol level of `state`, under which the next block is validated and executed.
+
+    Raises `InvariantError` if this release does not support the level.
+    """
     return level_in(state.record(LEVEL_KEY))
 
 
 class CheckedTransaction(Protocol):
-    """A transaction whose bytes are canonical and whose signatures fit the keys that it carries. Whether those are the account's
-    keys is checked when it is executed."""
+    """A canonically encoded transaction whose signatures are valid for the keys that it carries.
+
+    Execution checks whether those keys belong to the account.
+    """
 
     @property
     def transaction(self) -> Transaction: ...
@@ -270,86 +306,98 @@ class CheckedTransaction(Protocol):
     def digest(self) -> TxDigest: ...
     @property
     def key(self) -> bytes:
-        """account ‖ id, 52 bytes."""
+        """The 52-byte idempotency key: account ‖ id."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class BlockInput:
-    """One block, as the contracts see it: without view, proposer or votes."""
+    """A block as input to execution, without consensus data such as view, proposer or votes."""
 
     chain: int
     lane: int
     height: int
     time_ms: int
     engine: EngineName
-    """It decides how many members an epoch may have."""
+    """The consensus engine, which determines the allowed sizes of the validator set."""
     parameters: Parameters
     transactions: Sequence[CheckedTransaction]
     founding_assets: int = bounds.ASSETS_MAX
-    """How many assets the genesis document has: it decides how many may be added."""
+    """The number of assets in the genesis document, which limits how many can be added."""
 
 
 class Ended(Struct, frozen=True, gc=False):
-    """A payment that an earlier block left waiting, and how it ended in this block."""
+    """A payment that was held in an earlier block, with its final outcome in this block."""
 
     digest: TxDigest
     raw: bytes
-    """Its bytes: its receipt shows them, also once the block that ordered it is gone."""
+    """The encoded payment, which its receipt needs even after the original block is pruned."""
     transaction: Payment
     status: int
-    """Number of the final `Status`."""
+    """The final `Status`, as a number."""
     reason: int
-    """Number of the outcome's `RejectReason`, 0 when settled."""
+    """The `RejectReason` number, or 0 if the payment settled."""
     cause: int
-    """Number of the `Cause`: what ended it."""
+    """The `Cause` that resolved the payment, as a number."""
 
 
 class Ending(Struct, frozen=True, gc=False):
-    """A payment that waits no more. Its money moves after the block's transactions."""
+    """A resolved held payment whose funds move after the block's transactions have executed."""
 
     digest: TxDigest
     record: WaitingRecord
     cause: int
-    """Number of the `Cause`."""
+    """The `Cause` that resolved the payment, as a number."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlockResult:
-    """Everything that a block changes, in the order in which it changed."""
+    """All state changes and outcomes of a block, in execution order."""
 
     accounts: dict[bytes, Account]
-    """Account id → the account after the block."""
+    """The changed accounts after the block, by account id."""
     records: dict[bytes, bytes | None]
-    """Key → value of every other record that changed; None: the record is gone."""
+    """All other changed records, by key. None means that the record was deleted."""
     outcomes: list[bytes]
-    """The leaves of the receipts tree: one encoded `Outcome` for each transaction, then one for each payment in `ended`."""
+    """The receipts tree's leaves: one encoded `Outcome` per transaction, then one per `ended`
+    entry.
+    """
     reasons: list[int]
-    """For each transaction the number of its outcome's `RejectReason`, 0 when settled."""
+    """The `RejectReason` number of each transaction, or 0 if it settled."""
     taken: dict[bytes, bytes]
-    """account ‖ id (52 bytes) → the digest that took it."""
+    """The digest of the transaction that used each 52-byte (account ‖ id) key."""
     rejected_without_id: list[bytes]
-    """Body ids of transactions that were rejected before they took their (account, id)."""
+    """The body ids of the transactions that were rejected without using their id."""
     consumed: dict[int, bytes]
-    """Start of a window in ms → the entries that this block adds to it, joined (`network.proofs.windows`)."""
+    """The block's concatenated entries for each expiry window, keyed by its start in
+    milliseconds.
+    """
     next_members: EpochMembers | None = None
-    """The members of the next epoch, if this block is the last of its own."""
+    """The next epoch's validator set, if this block ends its epoch."""
     rekeyed: Sequence[bytes] = ()
-    """Ids of accounts that were opened or got other keys."""
+    """The ids of accounts that were opened or had their keys replaced."""
     findings: Sequence[bytes] = ()
-    """What the AML rules found on each transaction, where the outcomes only commit to it: the encoded `ShownFindings`, or nothing."""
+    """Each transaction's encoded `ShownFindings` (or empty bytes), if outcomes only commit to
+    them.
+    """
     ended: Sequence[Ended] = ()
-    """Payments of earlier blocks that ended in this one, in the order of their outcomes. Their money moves after all of the block's
-    transactions, in this order: so whoever reads the outcomes from first to last has every balance right, and none below zero."""
+    """The held payments that this block resolved, in outcome order.
+
+    Their funds move in this order after all of the block's transactions. A consumer that applies
+    the outcomes sequentially therefore computes correct, non-negative balances.
+    """
 
 
 class OwnAccounts(dict[bytes, Account | None]):
-    """Account id → a copy that the block may change; read from the parent's state at first look. None: there is no such account."""
+    """A block's modifiable copies of accounts, by id, loaded lazily from the parent state.
+
+    The value is None if the account does not exist.
+    """
 
     def __init__(self, state: StateReader) -> None:
         super().__init__()
         self.before: dict[bytes, Account | None] = {}
-        """The same accounts as the parent's state has them."""
+        """The unmodified accounts from the parent state."""
         self._read = state.account
 
     def __missing__(self, name: bytes) -> Account | None:
@@ -359,7 +407,10 @@ class OwnAccounts(dict[bytes, Account | None]):
 
 
 class OwnAssets(dict[str, Asset | None]):
-    """Asset code → the asset as the block has changed it; read from the parent's state at first look. None: there is no such asset."""
+    """A block's view of assets, by code, loaded lazily from the parent state.
+
+    The value is None if the asset does not exist.
+    """
 
     def __init__(self, state: StateReader) -> None:
         super().__init__()
@@ -371,14 +422,14 @@ class OwnAssets(dict[str, Asset | None]):
 
 
 class WorkingSet:
-    """The parent's state, as the block's transactions change it one after the other."""
+    """A writable overlay on the parent state that accumulates a block's changes."""
 
     def __init__(self, state: StateReader, block: BlockInput) -> None:
         self.state = state
         self.level = level_of(state)
-        """What the block is executed by."""
+        """The protocol level under which the block executes."""
         self.judge = JUDGEMENTS[self.level.aml]
-        """Applies the AML rules to a payment, as `aml.evaluate`."""
+        """This level's AML evaluation function; see `tallystick.contracts.aml.evaluate`."""
         self.chain = block.chain
         self.height = block.height
         self.time_ms = block.time_ms
@@ -388,52 +439,63 @@ class WorkingSet:
         self.rules = active_rules(state.record(RULES_KEY), block.height)
         self.accounts = OwnAccounts(state)
         self.changed: dict[bytes, Account] = {}
-        """The accounts that the block has changed. A contract that changes one puts it here."""
+        """The accounts that the block has changed. Contracts must add every account that they
+        modify.
+        """
         self.rekeyed: list[bytes] = []
-        """Ids of accounts that were opened or got other keys."""
+        """The ids of accounts that were opened or had their keys replaced."""
         self.taken: dict[bytes, bytes] = {}
-        """account ‖ id → digest of the transaction of this block that took it."""
+        """The digest of the transaction in this block that used each (account ‖ id) key."""
         since_ms = reserved_since_ms(block.time_ms, block.parameters)
         self.taken_before = state.taken({checked.key for checked in block.transactions}, since_ms)
-        """The same of earlier blocks, for ids that are still taken. Read once for the whole block."""
+        """Like `taken`, for keys that earlier blocks used and that are still reserved. Read once
+        per block.
+        """
         self.assets = OwnAssets(state)
         self.participants: dict[int, Participant] = {}
         self.issued: dict[str, int] = {}
-        """Asset code → minor units that this block's issues created."""
+        """The minor units issued in this block, by asset code."""
         self.membership: Membership | None = None
-        """The members of the next epoch, once a change of members has settled in this block."""
+        """The next epoch's validator set, once a change to it has settled in this block."""
         self.written: dict[bytes, bytes | None] = {}
-        """Key → value of every other record that the block's transactions have written so far; None: they deleted it."""
+        """All other records written so far in this block, by key. None means deleted."""
 
         self.ending: list[Ending] = []
-        """Payments of earlier blocks that wait no more."""
+        """The held payments from earlier blocks that this block has resolved so far."""
 
     def versions(self) -> list[tuple[Account | None, Account]]:
-        """Return each changed account twice: as the parent's state has it (None: it did not exist), and as it is now."""
+        """Return (before, after) for each changed account. `before` is None for a new account."""
         before = self.accounts.before
         return [(before[name], account) for name, account in self.changed.items()]
 
     def open(self, name: AccountId, account: Account) -> None:
-        """Add a new account under the id `name`."""
+        """Add a new account with the id `name`."""
         if self.accounts[name] is not None:
-            broken("the ledger assigned an account id twice", account=name)
+            broken("the ledger assigned the same account id twice", account=name)
         self.accounts[name] = self.changed[name] = account
         self.rekeyed.append(name)
 
     def participant(self, number: int) -> Participant:
-        """Return the participant that an existing account belongs to."""
+        """Return the record of a participant that is known to exist."""
         found = self.participants.get(number)
         if found is None:
             stored = own(PARTICIPANT, self.state.record(participant_key(number)))
-            found = present(stored, "an account's participant has no record", participant=number)
+            found = present(
+                stored, "the record of an account's participant is missing", participant=number
+            )
         return found
 
     def record(self, key: bytes) -> bytes | None:
-        """Return a record as the block has it so far, if it is none of those that have a place of their own here."""
+        """Return a record's current value in this block.
+
+        Do not use this for records that have a dedicated attribute, such as accounts and assets.
+        """
         return self.written[key] if key in self.written else self.state.record(key)
 
     def records(self) -> dict[bytes, bytes | None]:
-        """Return the records that the block has changed, encoded; those of windows are not among them."""
+        """Return the encoded records that the block changed, excluding accounts and expiry
+        windows.
+        """
         changed: dict[bytes, bytes | None] = {
             asset_key(code): ASSET.encode(present(self.assets[code], code)) for code in self.issued
         }
@@ -446,10 +508,13 @@ class WorkingSet:
 
 
 def own(codec: Codec[T], value: bytes | None) -> T | None:
-    """Decode a record that this node wrote itself. None stays None. Bytes that do not decode are a bug: raises `InvariantError`."""
+    """Decode a record that this node wrote itself, or return None if `value` is None.
+
+    Raises `InvariantError` if decoding fails, because that indicates a bug.
+    """
     if value is None:
         return None
     try:
         return codec.decode(value)
     except Refused as refused:
-        broken("a record of the ledger does not decode", detail=refused.detail)
+        broken("cannot decode a ledger state record", detail=refused.detail)

@@ -1,8 +1,10 @@
-"""Pays from one account to another. This is the hot path: a full block has about 2,000 payments.
+"""The contracts that move funds between accounts.
 
-A payment is checked in this order: its deadline, asset and creditor, the AML rules, the balance. The deadline comes first: a late
-payment is expired, whatever else is wrong with it. The AML rules come before the balance, so that the receipt has their findings
-even when funds are missing. Not here: payments that may wait for a person (`waiting`).
+This is the hot path: a full block has about 2,000 payments. The checks run in this order: deadline,
+asset and creditor, AML rules, balance. The deadline comes first so that a late payment is always
+reported as expired. The AML rules precede the balance check so that the receipt contains their
+findings even if funds are insufficient. Held payments are handled in
+`tallystick.contracts.waiting`.
 """
 
 from tallystick.contracts import decisions
@@ -18,17 +20,21 @@ from tallystick.network.wire.transactions import Payment, Transfer
 
 
 def transfer(working: WorkingSet, transaction: Transfer, debtor: Account) -> Decision:
-    """As `pay`, or expired: a Transfer settles or is rejected in its block."""
-    # Nearly all payments come without this deadline: 0.
+    """Execute a `Transfer`: expire it if its settlement deadline has passed, otherwise call `pay`.
+
+    A `Transfer` is never held, so its outcome is always final.
+    """
+    # Most payments have no settlement deadline (0).
     if transaction.settle_by_ms and settle_by_passed(transaction.settle_by_ms, working.time_ms):
         return decisions.EXPIRED
     return pay(working, transaction, debtor)
 
 
 def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -> Decision:
-    """Move the amount from debtor to creditor. Return settled, or rejected with the first reason in the order above.
+    """Move the amount from the debtor to the creditor, or reject with the first check that fails.
 
-    If the AML rules object to a Payment, a person may be asked: then it is held. The decision has findings whenever the rules ran.
+    A `Payment` that fails an AML rule may be held for manual review instead. The result includes
+    findings whenever the AML rules ran.
     """
     code, amount_minor = transaction.asset, transaction.amount_minor
     if working.assets[code] is None:

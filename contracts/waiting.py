@@ -1,9 +1,12 @@
-"""Payments that wait for a person: how they begin, what is decided about them, and how they end.
+"""The lifecycle of held payments: creation, review and resolution.
 
-A Payment to which the AML rules object waits with its money set aside, where a governed limit lets people decide (rule R02). It ends when
-the payer's bank lets it go or denies it, when the payer takes it back, or when nobody has decided by its deadline. Its money moves after all
-transactions of the block, and is counted into no AML window: a person has looked at it.
-Not here: who may decide (`deciders`), when windows close (`consumption`).
+A `Payment` that fails an AML rule is held, with its funds reserved, if the review limit (rule R02)
+covers its amount. It is resolved when the payer's bank releases or denies it, the payer cancels it,
+or its deadline passes. Its funds move after all of the block's transactions. A released payment
+does not count towards the AML totals, because it was reviewed manually.
+
+Reviewers are managed in `tallystick.contracts.deciders`, and expiry windows are closed in
+`tallystick.contracts.consumption`.
 """
 
 from collections.abc import Iterable
@@ -47,9 +50,10 @@ def ask_a_person(
     findings: tuple[Finding, ...],
     reason: RejectReason,
 ) -> Decision:
-    """Set the amount aside until somebody decides about the payment, to which the AML rules object.
+    """Hold a payment that failed an AML rule for manual review, and reserve its funds.
 
-    Held, or rejected: for `reason` where no person may decide, else INSUFFICIENT_FUNDS, TOO_MANY_WAITING.
+    Rejects with `reason` if the payment is not eligible for review. Can also reject with
+    INSUFFICIENT_FUNDS or TOO_MANY_WAITING.
     """
     findings, people_decide = asking(limits, findings, payment.amount_minor)
     if not people_decide:
@@ -66,15 +70,18 @@ def ask_a_person(
     digest = working.taken[name + payment.id]
     record = WaitingRecord(1, _HELD, _ASKED.number, amount_minor, encode(payment))
     working.written[waiting_key(debtor.participant, digest)] = WAITING_RECORD.encode(record)
-    # Payer and payee read this reason. That of the rule stands in the blinded findings alone, or it would warn whom it is about.
+    # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
+    # in the blinded findings, to avoid tipping off the customer.
     return held(_ASKED, findings)
 
 
 def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
-    """End a payment of an earlier block, or let it go as the first of two.
+    """Release, deny or cancel a payment that was held in an earlier block.
 
-    Settled, or the first of NOT_PERMITTED, NOT_WAITING, PAYMENT_DIFFERS, OWN_PAYMENT, SECOND_PERSON. Whoever may neither decide nor take the
-    payment back hears the same whether it waits or not: he may be its payee.
+    Under dual approval, the first release only records an approval. Rejects with the first that
+    applies of NOT_PERMITTED, NOT_WAITING, PAYMENT_DIFFERS, OWN_PAYMENT and SECOND_PERSON. A sender
+    who can neither review nor cancel the payment gets the same result whether or not it is held,
+    because the sender could be the payee.
     """
     cancels, decides = wish.verdict == Ruling.CANCEL, may_decide(working, wish.account, sender)
     if not (cancels or decides):
@@ -111,14 +118,17 @@ def _let_go(
     wish: Decide,
     sender: Account,
 ) -> Decision:
-    """Let the payment go, or note that the first of two has. Nobody does so twice, or for a payment of his own."""
+    """Release a held payment, or record the first of two required approvals.
+
+    A reviewer cannot approve twice, or approve a payment that they signed.
+    """
     keys = tuple(witness.key for witness in wish.witnesses)
     signed = {witness.key for witness in payment.witnesses}
     if wish.account == payment.account or not signed.isdisjoint(keys):
         return decisions.OWN_PAYMENT
     appointment = appointment_of(working, sender.participant)
     if appointment is not None and appointment.needs_two(payment.asset, payment.amount_minor):
-        # A first decision counts while whoever sent it may still decide.
+        # The first approval is valid only while its sender is still a reviewer.
         first = next((each for each in record.let_go if _still_decides(working, each)), None)
         if first is None:
             noted = replace(record, let_go=(LetGo(wish.account, keys),))
@@ -131,30 +141,36 @@ def _let_go(
 
 
 def _still_decides(working: WorkingSet, first: LetGo) -> bool:
-    """Whether the account may still decide, and these keys still suffice to sign for it."""
-    account = present(working.accounts[first.account], "an account that decided is gone")
+    """Return whether the first approver is still a reviewer and its signing keys are still
+    valid.
+    """
+    account = present(
+        working.accounts[first.account], "the account that gave the first approval no longer exists"
+    )
     signs = len(first.keys) == account.threshold and set(first.keys) <= set(account.keys)
     return signs and may_decide(working, first.account, account)
 
 
 def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -> None:
-    """Let the payment wait no more. `settle_ended` moves its money."""
+    """Mark a held payment as resolved. `settle_ended` moves its funds later."""
     working.written[key] = None
     working.ending.append(Ending(TxDigest(key[-32:]), record, int(cause)))
 
 
 def waits_still(working: WorkingSet, entry: bytes) -> bool:
-    """Return True if nobody has ended the payment of this entry of a window."""
+    """Return whether the payment in this expiry window entry is still held."""
     return working.record(_key_of(working, entry)) is not None
 
 
 def _key_of(working: WorkingSet, entry: bytes) -> bytes:
-    payer = present(working.accounts[entry[:20]], "a payer is gone")
+    payer = present(
+        working.accounts[entry[:20]], "the payer's account of a held payment does not exist"
+    )
     return waiting_key(payer.participant, entry[52:84])
 
 
 def lapse(working: WorkingSet, entries: Iterable[bytes]) -> None:
-    """End what waits until now, and drop what services said until now. `entries`: those of windows that close."""
+    """Expire the held payments and delete the attestations in the closing windows' `entries`."""
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:
@@ -165,18 +181,24 @@ def lapse(working: WorkingSet, entries: Iterable[bytes]) -> None:
         elif flag == ATTESTS:
             key = attested_key(entry[:20], entry[20:52])
             said = own(ATTESTED_RECORD, working.record(key))
-            # After a long outage the id may be free again before this window closes, and the record that of a later statement.
+            # After a long outage, the id can be reused before this window closes, so the record may
+            # belong to a newer attestation.
             if said is not None and said.until_ms < working.time_ms:
                 working.written[key] = None
 
 
 def settle_ended(working: WorkingSet) -> list[Ended]:
-    """Move the money of all payments that wait no more, in the order in which they ended. Return how each ended."""
+    """Move the funds of all resolved held payments, in resolution order, and return their
+    outcomes.
+    """
     ended = []
     for ending in working.ending:
         payment = _payment_of(ending.record)
         code, held_minor = payment.asset, ending.record.held_minor
-        payer = present(working.accounts[payment.account], "a payer is gone")
+        payer = present(
+            working.accounts[payment.account],
+            "the payer's account of a held payment does not exist",
+        )
         status, reason = _ENDS[ending.cause]
         payer.ended += 1
         working.changed[payment.account] = payer
@@ -184,7 +206,9 @@ def settle_ended(working: WorkingSet) -> list[Ended]:
         if status == Status.SETTLED:
             if meets(payer, payment.witnesses):
                 name = payment.creditor
-                paid = present(working.accounts[name], "a payee is gone")
+                paid = present(
+                    working.accounts[name], "the payee's account of a held payment does not exist"
+                )
             else:
                 status, reason = Status.REJECTED, RejectReason.KEYS_REPLACED
         paid.set_balance(code, paid.balance(code) + held_minor)
@@ -205,4 +229,8 @@ _ENDS: Final[dict[int, tuple[Status, RejectReason | None]]] = {
 
 def _payment_of(record: WaitingRecord) -> Payment:
     payment = decode_canonical(record.payment)
-    return payment if isinstance(payment, Payment) else broken("what waits is no payment")
+    return (
+        payment
+        if isinstance(payment, Payment)
+        else broken("a held payment record contains another transaction type")
+    )

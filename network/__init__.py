@@ -1,1 +1,1 @@
-"""What crosses between processes: `wire` (what is signed, hashed, sent), `proofs` (what is proven), `transport` (sockets)."""
+"""Protocol formats, proofs and peer transport, shared by nodes and clients."""

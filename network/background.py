@@ -1,7 +1,9 @@
-"""Starts tasks that run as long as their node, and reports any error that ends one.
+"""Starts long-running asyncio tasks and reports any exception that ends one.
 
-asyncio says nothing of such an error as long as somebody holds the task, and the node would go on without a part of it. So the error goes to the
-loop's exception handler: a node's supervisor then stops the node, elsewhere it is logged. Both nodes and wallets can use this.
+asyncio does not report a task's exception while a reference to the task exists, so a node would
+keep running with a component missing. This module passes the exception to the event loop's
+exception handler. In a node, the supervisor then stops the process; in a wallet or elsewhere, the
+error is logged.
 """
 
 import asyncio
@@ -9,11 +11,14 @@ from collections.abc import Coroutine
 from typing import Final
 
 DIED: Final = "background_task"
-"""In the context that the loop's exception handler is given: the name of the task."""
+"""The key of the failed task's name in the context passed to the loop's exception handler."""
 
 
 def in_background(work: Coroutine[object, object, None], name: str) -> asyncio.Task[None]:
-    """Start the task. It may be cancelled, and it may return; any error of it is told to the loop's exception handler."""
+    """Start a background task whose exceptions are passed to the event loop's exception handler.
+
+    Returning normally or being cancelled is not an error.
+    """
     task = asyncio.create_task(work, name=name)
     task.add_done_callback(_tell)
     return task
@@ -26,5 +31,5 @@ def _tell(task: asyncio.Task[None]) -> None:
     if error is not None:
         name = task.get_name()
         task.get_loop().call_exception_handler(
-            {"message": f"the background task {name} died", "exception": error, DIED: name}
+            {"message": f"background task {name} failed", "exception": error, DIED: name}
         )

@@ -1,7 +1,8 @@
-"""Limits what one peer can cost us: bytes and frames for each channel, and the garbage after which the link is closed.
+"""Per-peer rate limits for each channel, and a temporary ban for peers that send invalid data.
 
-A peer above its rate is neither dropped nor ignored: its socket is read later, which slows only that peer.
-Garbage is what no honest node sends: bytes that do not decode, a channel that its role does not have. Time is an argument.
+A peer that exceeds its rate loses no frames. Its socket is read later, which slows only that peer.
+Invalid data ("garbage") is anything that an honest node never sends, such as undecodable bytes or a
+frame on a channel that its role may not use. The caller supplies the current time.
 """
 
 from collections.abc import Mapping
@@ -14,7 +15,7 @@ MEGABYTE = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """A token bucket: `per_second` flows in, `burst` is what it holds."""
+    """Token bucket parameters: the refill rate `per_second` and the capacity `burst`."""
 
     per_second: int
     burst: int
@@ -27,29 +28,31 @@ class ChannelBudget:
 
 
 BUDGETS: Mapping[Channel, ChannelBudget] = {
-    # After the hello nobody has anything to say here but a refusal.
+    # After the hello, this channel carries only refusals.
     Channel.SESSION: ChannelBudget(Rate(1_024, 4_096), Rate(2, 8)),
-    # 500 blocks/s of one transaction are 3 frames each; a proposal of 4,096 ids is 132 kB.
+    # At 500 blocks/s, each block needs 3 frames. A proposal with 4,096 ids is 132 kB.
     Channel.CONSENSUS: ChannelBudget(Rate(16 * MEGABYTE, 16 * MEGABYTE), Rate(5_000, 10_000)),
-    # Five times the 20,000 transfers/s of 300 bytes that a node with verifier cores can check.
+    # Five times the 20,000 transfers/s (300 bytes each) that a node with verifier cores can check.
     Channel.BODIES: ChannelBudget(Rate(32 * MEGABYTE, 32 * MEGABYTE), Rate(5_000, 10_000)),
-    # A follower that catches up at 10,000 transfers/s asks for 5 MB/s of blocks.
+    # A follower that catches up at 10,000 transfers/s requests 5 MB/s of blocks.
     Channel.CATCH_UP: ChannelBudget(Rate(32 * MEGABYTE, 32 * MEGABYTE), Rate(1_000, 2_000)),
-    # 500 blocks/s with a checkpoint at every tenth, the most that genesis may ask for, are 50 shares/s.
+    # 500 blocks/s at the minimum checkpoint interval of 10 blocks gives 50 signature shares/s.
     Channel.CHECKPOINTS: ChannelBudget(Rate(16 * 1_024, 64 * 1_024), Rate(50, 200)),
 }
 
 GARBAGE_MAX = 8
-"""Pieces of garbage that are forgiven; one is forgotten every `GARBAGE_FORGOTTEN_MS`."""
+"""The number of invalid messages tolerated. The count drops by one every `GARBAGE_FORGOTTEN_MS`."""
 
 GARBAGE_FORGOTTEN_MS = 10_000
 
 BANISHED_MS = 30_000
-"""A peer that sent too much garbage is not let in again before this."""
+"""How long a peer is banned after it sends too many invalid messages."""
 
 
 class Bucket:
-    """Tokens that flow in with time. A debt is allowed, so that one large frame passes and is paid for afterwards."""
+    """A token bucket that can go into debt, so a large frame is accepted and paid for
+    afterwards.
+    """
 
     __slots__ = ("_at_ms", "_rate", "_tokens")
 
@@ -59,7 +62,9 @@ class Bucket:
         self._at_ms = now_ms
 
     def spend(self, amount: int, now_ms: int) -> int:
-        """Take `amount`; milliseconds to wait before the next, 0 while the bucket is not empty."""
+        """Consume `amount` tokens, and return the milliseconds to wait (0 unless the bucket is in
+        debt).
+        """
         if now_ms > self._at_ms:
             gained = (now_ms - self._at_ms) * self._rate.per_second / 1_000
             self._tokens = min(self._rate.burst, self._tokens + gained)
@@ -71,7 +76,7 @@ class Bucket:
 
 
 class PeerBudget:
-    """One peer's account with us. It outlives connections, so that reconnecting forgives nothing."""
+    """One peer's rate limits and invalid message count. They persist across reconnections."""
 
     __slots__ = ("_banished_until_ms", "_buckets", "_forgotten_at_ms", "_garbage", "garbage_total")
 
@@ -86,12 +91,14 @@ class PeerBudget:
         self.garbage_total = 0
 
     def spend(self, channel: Channel, frames: int, size: int, now_ms: int) -> int:
-        """Count frames of `size` bytes together; milliseconds to wait before reading on."""
+        """Charge `frames` frames totalling `size` bytes, and return the milliseconds to pause
+        reading.
+        """
         bytes_, counted = self._buckets[channel]
         return max(bytes_.spend(size, now_ms), counted.spend(frames, now_ms))
 
     def garbage(self, now_ms: int) -> bool:
-        """Count one piece of garbage; True when it was one too many and the peer is banished."""
+        """Count an invalid message, and return True if the peer is now banned."""
         self.garbage_total += 1
         forgiven = (now_ms - self._forgotten_at_ms) // GARBAGE_FORGOTTEN_MS
         if forgiven > 0:
@@ -106,5 +113,5 @@ class PeerBudget:
         return True
 
     def banished(self, now_ms: int) -> bool:
-        """Whether the peer must stay away for now."""
+        """Return whether the peer is currently banned."""
         return now_ms < self._banished_until_ms

@@ -1,7 +1,8 @@
-"""Numbers of payment cards in people's texts. Whatever is kept must hold none (PCI DSS 4.0.1, 3.2 and 3.5).
+"""Detects payment card numbers in free text, which must not be stored (PCI DSS 4.0.1, 3.2 and 3.5).
 
-A card number is told by its issuer's first digits, the length that belongs to them, and its Luhn digit (ISO/IEC 7812). One in ten other numbers
-has a right Luhn digit by accident, so the rest has to keep invoice numbers, IBANs, UETRs and telephone numbers out.
+A card number is recognized by its issuer prefix, the matching length and its Luhn check digit
+(ISO/IEC 7812). One in ten other numbers passes the Luhn check by chance, so further rules exclude
+invoice numbers, IBANs, UETRs and telephone numbers.
 """
 
 import re
@@ -12,14 +13,17 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 
 _SO_MANY: Final = re.compile(r"(?:\d\D{0,3}){14}")
-"""Digits in a text with a card number. Most texts have fewer, and are done with at once."""
+"""A fast pre-check for 14 digits in close succession, which most texts do not have."""
 
 _CARD: Final = re.compile(
     r"(?<![0-9A-Za-z])(?=(\d{14,19}|\d{4}S\d{4}S\d{4}S\d{4}|\d{4}S\d{6}S\d{4,5})(S\d{3})?(?![0-9A-Za-z]))".replace(
         "S", r"[ \xa0]?[-. \xa0\u2010-\u2015\u00ad\u200b-\u200f\u2060][ \xa0]?"
     )
 )
-"""One group of digits, or several as cards have them. Digits that touch a letter belong to a longer name: INV4000123412341234, a hash."""
+"""Matches a run of digits, or digits grouped as on a card.
+
+Digits next to a letter are part of a longer identifier, such as INV4000123412341234 or a hash.
+"""
 
 _ISSUERS: Final = re.compile(
     r"4.{15}(?:...)?"  # Visa
@@ -31,23 +35,25 @@ _ISSUERS: Final = re.compile(
     r"|(?:50|5[6-9]|6[0137]).{14,17}"  # Maestro, RuPay, Verve, Elo, Shetab
     r"|(?:220[0-4]|82..|8600|9704|9792|9860).{12,15}"  # Mir, RuPay, Uzcard, Napas, Troy, Humo
 )
-"""How card numbers begin, and how long they are then."""
+"""The prefixes and lengths of each card scheme."""
 
 _OTHERS: Final = re.compile(
     r"(?P<uuid>H{8}-H{4}-H{4}-H{4}-H{12})|(?<![0-9A-Za-z])[A-Z]{2}\d\d(?: ?[0-9A-Z]{4}){2,7}(?: ?[0-9A-Z]{1,3})?".replace(
         "H", "[0-9a-fA-F]"
     )
 )
-"""UETRs, and what has the form of an IBAN or of a creditor's reference (ISO 11649)."""
+"""Matches UETRs and strings shaped like an IBAN or a creditor reference (ISO 11649)."""
 
 
 def holds_card_number(text: str) -> bool:
-    """Whether a text holds the number of a payment card, also in groups and in other scripts' digits."""
+    """Return whether `text` contains a payment card number, even if grouped or in non-ASCII
+    digits.
+    """
     return _SO_MANY.search(text) is not None and any(_cards(text))
 
 
 def without_card_numbers(text: str) -> str:
-    """The text with nothing but the last four digits of card numbers, so that messages and logs may show it."""
+    """Mask all but the last four digits of each card number in `text`, for messages and logs."""
     if _SO_MANY.search(text) is None:
         return text
     parts: list[str] = []
@@ -59,9 +65,10 @@ def without_card_numbers(text: str) -> str:
 
 
 def card_numbers_among(texts: Sequence[str]) -> list[int]:
-    """Positions of the texts that hold a card number.
+    """Return the indexes of the texts that contain a card number.
 
-    Where more texts have the form of a card number and a wrong Luhn digit than a right one, they are a series of invoice numbers, and none counts.
+    If most card-like numbers fail the Luhn check, they are treated as a series of invoice numbers
+    and the result is empty.
     """
     found = [number for number, text in enumerate(texts) if holds_card_number(text)]
     others = sum(map(_looks_like_one, texts)) - len(found) if found else 0
@@ -69,22 +76,25 @@ def card_numbers_among(texts: Sequence[str]) -> list[int]:
 
 
 def refuse_card_numbers(texts: Sequence[str], what: str) -> None:
-    """`Refused(BAD_FIELD)` if one of these texts, which are going to be kept, holds a card number. `what` names such a text: "a note"."""
+    """Raise `Refused(BAD_FIELD)` if any of the texts to be stored contains a card number.
+
+    `what` describes the text in the error message, for example "a note".
+    """
     for number in card_numbers_among(texts):
         raise Refused(RejectReason.BAD_FIELD, fault_of(texts[number], what))
 
 
 def fault_of(text: str, what: str) -> str:
-    """Why a text with a card number is not taken, and what to do if the number is something else."""
+    """Return the error message for a text that contains a card number, with a workaround."""
     begin, end = next(_cards(text))
     return (
-        f"{what} must not hold the number of a payment card (…{_digits(text[begin:end])[-4:]}): if it is another number,"
-        " write letters right before its digits, such as INV4000"
+        f"{what} must not contain a payment card number (…{_digits(text[begin:end])[-4:]}). If "
+        "it is not a card number, put letters directly before the digits, as in INV4000"
     )
 
 
 def _cards(text: str) -> Iterator[tuple[int, int]]:
-    """Where card numbers begin and end."""
+    """Yield the start and end offsets of each card number in `text`."""
     behind = 0
     for found in _CARD.finditer(text):
         if found.start() < behind:
@@ -99,7 +109,7 @@ def _cards(text: str) -> Iterator[tuple[int, int]]:
 
 
 def _is_within_other(text: str, begin: int) -> bool:
-    """Whether digits begin within a UETR, an IBAN or a creditor's reference."""
+    """Return whether offset `begin` is inside a UETR, an IBAN or a creditor reference."""
     return any(
         found.start() <= begin < (found.end() if found["uuid"] else _end_of_97(found))
         for found in _OTHERS.finditer(text)
@@ -124,7 +134,7 @@ def _digits(text: str) -> str:
 
 
 def _looks_like_one(text: str) -> bool:
-    """Whether there are digits that begin as card numbers do and are as many, whatever their Luhn digit."""
+    """Return whether `text` has a number with a card prefix and length, ignoring the Luhn check."""
     return any(_ISSUERS.fullmatch(_digits(found[1])) for found in _CARD.finditer(text))
 
 
@@ -141,7 +151,10 @@ def _luhn(digits: str) -> bool:
 
 
 def _end_of_97(found: re.Match[str]) -> int:
-    """Where the number with right check digits (ISO 7064 MOD 97-10) ends that begins here, 0 if there is none. More words may follow it."""
+    """Return the end of the matched prefix that has valid ISO 7064 MOD 97-10 check digits, or 0.
+
+    The match can extend beyond the number into following words.
+    """
     for end in range(found.end(), found.start() + 14, -1):
         text = found.string[found.start() : end].replace(" ", "")
         whole = not found.string[end : end + 1].isalnum()

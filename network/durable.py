@@ -1,8 +1,8 @@
-"""Writes files so that they survive a power cut, and files whose path a user typed.
+"""Crash-safe file writes, including to user-supplied output paths.
 
-`sync_folder` makes a file's name durable: syncing the file covers its bytes only (etcd
-6368; Pillai et al., OSDI 2014). `write_output` for a path that somebody typed, which may be a pipe, a device or a link as well.
-Nodes and wallets use both.
+`sync_folder` makes a directory entry durable, because syncing a file covers only its contents (etcd
+issue 6368; Pillai et al., OSDI 2014). `write_output` writes to a path from the user, which may also
+be a pipe, a device or a symbolic link. Both nodes and wallets use this module.
 """
 
 import errno
@@ -18,20 +18,26 @@ from pathlib import Path
 from typing import Final
 
 LINKS_MAX: Final = 40
-"""Symbolic links that are followed from one name; the kernel follows as many."""
+"""The maximum number of symbolic links to follow, the same as the kernel's limit."""
 
 _KEPT_FROM_REPLACING: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.EXDEV}
-"""The folder takes no new name, or the file is mounted by itself: it can be written in place at most."""
+"""Errors that prevent replacing a file, such as a read-only directory or a bind-mounted file.
+
+The file may still be writable in place.
+"""
 
 _UNSYNCED: Final = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}
-"""The folder may be written but not read, or lies on a share that syncs no folders: the file is there all the same."""
+"""Errors from a directory that is not readable or does not support fsync. The file still exists."""
 
 _NO_HARD_LINKS: Final = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
-"""What file systems without hard links answer, such as those of USB sticks."""
+"""Errors from file systems without hard links, such as those on USB drives."""
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the folder's entries durable. `OSError` when the disk does not: assume that nothing new is there."""
+    """Sync a directory so that its entries survive a power failure.
+
+    If this raises `OSError`, assume that no new entry is durable.
+    """
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(handle)
@@ -42,14 +48,16 @@ def sync_folder(folder: Path) -> None:
 def write_output(
     path: Path, content: bytes, *, private: bool = False, replace: bool = True
 ) -> None:
-    """Write `content` where the user said, and return when it is durable.
+    """Write `content` to a user-supplied path, and return once it is durable.
 
-    A file appears whole under its name or not at all, and one that is replaced keeps its mode and, where that is allowed, its owner.
-    A pipe, a device, a socket or an open file such as /dev/stdout is written into; a symbolic link stays, and its target is written.
-    Where the folder takes no new names, an existing file is written in place.
+    A regular file is written atomically. A replaced file keeps its mode and, if permitted, its
+    owner. If the directory does not allow new files, an existing file is overwritten in place.
+    Pipes, devices, sockets and open descriptors such as /dev/stdout are written directly. A
+    symbolic link is kept and its target is written.
 
-    `private`: only the owner may read the file, whatever its mode was. `replace=False`: `FileExistsError` if there is a file already.
-    `OSError` names `path`; the old file is then as it was.
+    With `private`, only the owner can read the file, regardless of its previous mode. With
+    `replace=False`, an existing file raises `FileExistsError`. Any `OSError` names `path` and
+    leaves the old file unchanged.
     """
     with _named(path):
         if (handle := _open_stream(path)) is not None:
@@ -68,9 +76,10 @@ def write_output(
 
 
 def check_writable(path: Path, *, private: bool = False, replace: bool = True) -> None:
-    """Raise the `OSError` that `write_output` would meet with the same arguments; it leaves nothing behind.
+    """Raise the `OSError` that `write_output` would raise for these arguments, without writing.
 
-    For a command that must not find out after it has sent something. A disk that fills up meanwhile is not foreseen.
+    Use this before an irreversible action, such as sending a payment. It cannot predict a full
+    disk.
     """
     with _named(path):
         if _descriptor(path) is not None or _is_special(path):
@@ -90,18 +99,18 @@ def check_writable(path: Path, *, private: bool = False, replace: bool = True) -
 
 @contextmanager
 def _named(path: Path) -> Iterator[None]:
-    """An `OSError` that leaves names the path that the user typed, not a draft or the end of a link."""
+    """Make any `OSError` name the user's path instead of a temporary file or link target."""
     try:
         yield
     except OSError as error:
         raise OSError(error.errno, error.strerror or str(error), str(path)) from None
 
 
-# -- what is written into ----------------------------------------------------------------------------------------------
+# Pipes, devices and sockets
 
 
 def _descriptor(path: Path) -> int | None:
-    """The number of this process's open file that `path` stands for, such as 1 for /dev/stdout, or None."""
+    """Return the file descriptor that `path` refers to, such as 1 for /dev/stdout, or None."""
     own = (f"/proc/{os.getpid()}/fd", "/dev/fd")
     for _ in range(LINKS_MAX):
         if path.name.isdecimal() and os.path.realpath(path.parent) in own:
@@ -113,7 +122,7 @@ def _descriptor(path: Path) -> int | None:
 
 
 def _is_special(path: Path) -> bool:
-    """Whether there is something under this name that is neither a file nor a folder."""
+    """Return whether `path` exists and is neither a regular file nor a directory."""
     try:
         mode = path.stat().st_mode
     except FileNotFoundError:
@@ -122,13 +131,13 @@ def _is_special(path: Path) -> bool:
 
 
 def _open_stream(path: Path) -> int | None:
-    """A new handle on the pipe, device, socket or open file at `path`; None if it is a file or nothing yet."""
+    """Open the pipe, device, socket or descriptor at `path`. Return None for any other path."""
     number = _descriptor(path)
     if number is not None:
         for stream in (sys.stdout, sys.stderr):
-            with suppress(AttributeError, ValueError, OSError):  # closed, or not a file at all
-                stream.flush()  # what was printed before comes before
-        return os.dup(number)  # opened anew, a file would be written from its start
+            with suppress(AttributeError, ValueError, OSError):  # closed, or not a real file
+                stream.flush()  # keep earlier output in order
+        return os.dup(number)  # reopening a file would write from its start
     if not _is_special(path):
         return None
     if not stat.S_ISSOCK(path.stat().st_mode):
@@ -143,11 +152,14 @@ def _open_stream(path: Path) -> int | None:
 
 
 def _check_stream(path: Path) -> None:
-    """`OSError` if it cannot be written into. A pipe is not opened: its reader would take the end of that for the end of all."""
+    """Raise `OSError` if the stream at `path` is not writable.
+
+    A pipe is not opened, because its reader would see end-of-file when it is closed again.
+    """
     number = _descriptor(path)
     if number is not None:
         os.fstat(number)
-        with suppress(FileNotFoundError):  # no /proc here
+        with suppress(FileNotFoundError):  # /proc is not available
             flags = Path(f"/proc/self/fdinfo/{number}").read_text().split("flags:")[1].split()[0]
             if int(flags, 8) & os.O_ACCMODE == os.O_RDONLY:
                 raise OSError(errno.EBADF, os.strerror(errno.EBADF))
@@ -160,17 +172,20 @@ def _write_all(handle: int, content: bytes) -> None:
     while left:
         try:
             left = left[os.write(handle, left) :]
-        except BlockingIOError:  # a pipe whose other end made it non-blocking
+        except BlockingIOError:  # another process made the pipe non-blocking
             ready = select.poll()
             ready.register(handle, select.POLLOUT)
             ready.poll()
 
 
-# -- files -------------------------------------------------------------------------------------------------------------
+# Regular files
 
 
 def _target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_result | None]:
-    """Where the links of `path` end, and the file that is there. `OSError` if it must not be written over."""
+    """Return the resolved path and the existing file's status, if any.
+
+    Raises `OSError` if the file must not be overwritten.
+    """
     try:
         found = path.stat()
     except FileNotFoundError:
@@ -179,15 +194,16 @@ def _target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_res
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
     if not replace:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
-    if (
-        not private
-    ):  # a file that was made read-only is meant to stay; a private one gets a mode of its own
+    if not private:  # respect read-only files; a private file gets a new mode anyway
         os.close(os.open(path, os.O_WRONLY | os.O_CLOEXEC))
     return Path(os.path.realpath(path)), found
 
 
 def _draft(folder: Path, mode: int) -> tuple[int, Path]:
-    """A new, empty file in the folder, open for writing. Its name is short: the one that it will get may be as long as names can be."""
+    """Create a temporary file in `folder`, and return its descriptor and path.
+
+    Its name does not include the final name, which may already have the maximum length.
+    """
     path = folder / f".{os.urandom(8).hex()}.new"
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), path
 
@@ -195,14 +211,16 @@ def _draft(folder: Path, mode: int) -> tuple[int, Path]:
 def _write_beside(
     target: Path, content: bytes, found: os.stat_result | None, private: bool, replace: bool
 ) -> None:
-    """Write a draft in the same folder and give it the name. `found`: the file that it replaces."""
+    """Write a temporary file next to `target` and rename it. `found` is the replaced file's
+    status.
+    """
     handle, draft = _draft(target.parent, 0o600 if private or found else 0o666)
     try:
         with os.fdopen(handle, "wb") as file:
             if found is not None:
                 _keep_owner(handle, found)
                 if not private:
-                    shutil.copystat(target, draft)  # access lists as well
+                    shutil.copystat(target, draft)  # includes access control lists
             file.write(content)
             file.flush()
             os.fsync(handle)
@@ -220,7 +238,7 @@ def _write_beside(
 
 
 def _keep_owner(handle: int, found: os.stat_result) -> None:
-    """Owner and group where we may give files away, else the group where we belong to it."""
+    """Copy the old file's owner and group if permitted, or else only its group if permitted."""
     try:
         os.fchown(handle, found.st_uid, found.st_gid)
     except OSError:
@@ -229,7 +247,7 @@ def _keep_owner(handle: int, found: os.stat_result) -> None:
 
 
 def _name_once(draft: Path, target: Path) -> None:
-    """Name the draft. `FileExistsError` if the name was taken, even a moment ago."""
+    """Atomically give `draft` the name `target`, or raise `FileExistsError` if that name exists."""
     try:
         os.link(draft, target)
     except OSError as error:
@@ -241,18 +259,21 @@ def _name_once(draft: Path, target: Path) -> None:
 
 
 def _write_in_place(target: Path, content: bytes, private: bool) -> None:
-    """Write over the file's own bytes. Room for them is taken first, so that a full disk leaves the old ones."""
+    """Overwrite a file in place. Space is allocated first, so a full disk leaves the old
+    contents.
+    """
     handle = os.open(target, os.O_WRONLY | os.O_CLOEXEC)
     try:
         before = os.fstat(handle).st_size
         if private:
             os.fchmod(handle, 0o600)
         try:
-            if content and hasattr(os, "posix_fallocate"):  # macOS has none
+            if content and hasattr(os, "posix_fallocate"):  # not available on macOS
                 os.posix_fallocate(handle, 0, len(content))
         except OSError as error:
             os.ftruncate(handle, before)
-            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):  # what some file systems say
+            # not supported by this file system
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
         _write_all(handle, content)
         os.ftruncate(handle, len(content))

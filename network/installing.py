@@ -1,23 +1,23 @@
-"""The command that installs a part of this package which is not there.
+"""Builds the pip command that installs missing optional dependencies.
 
-The name `tallystick` belongs to nobody on PyPI, so every command names where the package comes from: the address from which it was installed
-here (PEP 610), or the place for it.
+The name `tallystick` is not registered on PyPI, so the command always includes the source: the URL
+that the package was installed from (PEP 610), or a placeholder.
 """
 
 from typing import Any, Final
 
 UNKNOWN: Final = "git+https://HOST/PATH/tallystick.git"
-"""Where somebody's copy of the repository lies, as README.md writes it."""
+"""The placeholder repository URL, as shown in README.md."""
 
 
 def pip_install(*extras: str) -> str:
-    """Return the command for these extras of pyproject.toml."""
+    """Return the pip command that installs the given extras of this package."""
     wanted = f"tallystick[{','.join(extras)}]"
     return f'pip install "{wanted} @ {_source()}"'
 
 
 def _source() -> str:
-    import json  # only whoever lacks something waits for these
+    import json  # imported lazily to keep startup fast
     from importlib import metadata
 
     try:

@@ -1,7 +1,8 @@
-"""Asks an OpenID Connect issuer what it offers (Discovery 1.0), for its public keys (RFC 7517) and for tokens (RFC 6749).
+"""An OpenID Connect client for discovery (Discovery 1.0), keys (RFC 7517) and tokens (RFC 6749).
 
-Decided here: the bounds of every call. TLS is verified, redirects are refused, and neither a slow answer nor a slow name service takes
-longer than `CALL_S`. Nodes, books and wallets use this. Not here: whether a token is good (`node.api.tokens`).
+Every request verifies TLS, refuses redirects and times out after `CALL_S`, including DNS
+resolution. Nodes, the books service and wallets use this module. Tokens are validated in
+`tallystick.node.api.tokens`.
 """
 
 import asyncio
@@ -27,40 +28,45 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from tallystick.network.wire.faults import OperationalError
 
 ANSWER_BYTES_MAX: Final = 256 * 1024
-"""One answer: 64 large RSA keys with their certificates need half of it."""
+"""The maximum response size. 64 large RSA keys with certificates need half of it."""
 CALL_S: Final = 5.0
-"""One call, from the name's look-up to the last byte. An issuer answers in milliseconds."""
+"""The timeout for one request, from DNS lookup to the last byte."""
 WORDS_MAX: Final = 300
-"""Characters that are quoted of an issuer's complaint."""
+"""The maximum number of characters quoted from an identity provider's error response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """Where an issuer answers what. An address that it does not name is empty."""
+    """An identity provider's endpoints, from its discovery document. Missing endpoints are
+    empty.
+    """
 
     keys: str
     token: str = ""
     sign_in: str = ""
     sign_out: str = ""
     secret_in_form: bool = False
-    """It takes a client's secret in the form alone, not in a header."""
+    """Whether the provider accepts the client secret only in the request body, not in a header."""
 
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """What a token request brought."""
+    """The tokens returned by a successful token request."""
 
     token: str
-    """The access token, which nodes and books take."""
+    """The access token for nodes and the books service."""
     lasts_s: float
-    """0 if the issuer does not say."""
+    """The token's lifetime in seconds, or 0 if the provider does not state it."""
     id_token: str = ""
-    """Who signed in; only after a person's sign-in."""
+    """The ID token, present only after an interactive sign-in."""
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """How a program names itself to its issuer: by a secret, by a certificate (RFC 8705), or by both. The repr shows no secret."""
+    """OAuth client credentials. The `repr` omits the secret.
+
+    A client authenticates with a secret, a certificate (RFC 8705) or both.
+    """
 
     id: str
     secret: str = ""
@@ -70,7 +76,7 @@ class Client:
 
 
 class Issuer:
-    """One issuer. Every call opens a connection of its own: there is one in some minutes."""
+    """A client for one identity provider. Requests are rare, so each opens a new connection."""
 
     def __init__(
         self,
@@ -78,24 +84,33 @@ class Issuer:
         authority: Path | None = None,
         certificate: tuple[Path, Path] | None = None,
     ) -> None:
-        """`url`: as the tokens' `iss` writes it. `authority`: PEM file of those whose TLS certificates are believed; None: the system's.
-        `certificate`: a client certificate and its key, which the issuer binds tokens to. Raises `OperationalError` if `url` is none."""
+        """Create a client for the provider whose tokens have `url` as their `iss` claim.
+
+        `authority` is a PEM file of trusted CA certificates, or None for the system's.
+        `certificate` is the client certificate and key that tokens are bound to. Raises
+        `OperationalError` if `url` is not a valid HTTPS URL.
+        """
         self.url = url
         self._authority, self._certificate = authority, certificate
         self.known: Offer | None = None
-        """What it offered last; None before it was asked."""
+        """The most recently discovered endpoints, or None before the first discovery."""
         self.clock_ahead_s = 0.0
-        """By how much its clock was ahead of ours when it answered last, to the second."""
+        """How many seconds the provider's clock was ahead of the local clock at its last
+        response.
+        """
         _check_address(url, "the issuer")
 
     async def offer(self) -> Offer:
-        """Return what the issuer offers, asked for anew. Raises `OperationalError`, as all calls here do."""
+        """Fetch the provider's discovery document and return its endpoints.
+
+        Like all methods of this class, raises `OperationalError` on failure.
+        """
         address = f"{self.url.rstrip('/')}/.well-known/openid-configuration"
         found = _object(await self._call(address), address)
         if found.get("issuer") != self.url:
             raise OperationalError(
-                f"{address} speaks for the issuer {_short(found.get('issuer'))}, and {self.url} is configured: "
-                "write it exactly as the issuer does"
+                f"{address} reports the issuer {_short(found.get('issuer'))}, but {self.url} "
+                "is configured; the two must match exactly"
             )
         aliases = found.get("mtls_endpoint_aliases")
         if self._certificate is not None and isinstance(aliases, dict):
@@ -110,21 +125,26 @@ class Issuer:
             )
         }
         if not named["keys"]:
-            raise OperationalError(f"{address} names no jwks_uri")
+            raise OperationalError(f"the discovery document at {address} has no jwks_uri")
         self.known = Offer(**named, secret_in_form=_wants_form(found))
         return self.known
 
     async def keys(self) -> bytes:
-        """Return the issuer's key set, which is not checked here."""
+        """Fetch the provider's JSON Web Key Set, without validating it."""
         return await self._call((await self.offer()).keys)
 
     async def grant(self, client: Client, form: Mapping[str, str]) -> Granted:
-        """Return the tokens that the issuer gives for `form`, such as `{"grant_type": "client_credentials"}`. The client names itself in
-        one way only (RFC 6749, 2.3): with a secret in the header, without one in the form."""
+        """Request tokens with `form`, such as `{"grant_type": "client_credentials"}`.
+
+        The client uses a single authentication method (RFC 6749, 2.3). A secret goes in the header,
+        unless the provider accepts it only in the body. Without a secret, the client id goes in the
+        body.
+        """
         offer = self.known or await self.offer()
         if not offer.token:
             raise OperationalError(
-                f"the issuer {self.url} gives no tokens: it names no token_endpoint"
+                f"cannot request a token from {self.url}: its discovery document has no "
+                "token_endpoint"
             )
         headers, named = {}, {}
         if client.secret and not offer.secret_in_form:
@@ -142,13 +162,15 @@ class Issuer:
             found.get("id_token", ""),
         )
         if not isinstance(token, str) or not isinstance(id_token, str):
-            raise OperationalError(f"the issuer {self.url} answered without a token")
+            raise OperationalError(
+                f"the response from identity provider {self.url} contains no token"
+            )
         return Granted(token, float(lasts_s) if isinstance(lasts_s, int) else 0.0, id_token)
 
     async def _call(
         self, address: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> bytes:
-        """One GET, or one POST of a form. Returns the body of a 200."""
+        """Send a GET, or a form POST if `body` is given, and return the body of a 200 response."""
         sent = {"Accept": "application/json", **(headers or {})}
         if body is not None:
             sent["Content-Type"] = "application/x-www-form-urlencoded"
@@ -175,17 +197,19 @@ class Issuer:
                 found = await _whole(answer.content, address)
         except TimeoutError:
             raise OperationalError(
-                f"{address} did not answer within {CALL_S:.0f} seconds"
+                f"{address} did not respond within {CALL_S:.0f} seconds"
             ) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             raise OperationalError(f"{address}: {_why(error)}") from None
         self.clock_ahead_s = _ahead_s(answer.headers.get("Date"))
         if answer.status != 200:
-            raise OperationalError(f"{address} answered {answer.status}{_complaint(found)}")
+            raise OperationalError(f"{address} returned HTTP {answer.status}{_complaint(found)}")
         return found
 
     def _context(self) -> ssl.SSLContext:
-        """Made for each call, so that files that were renewed count at once."""
+        """Build a new TLS context for each request, so that renewed certificates apply
+        immediately.
+        """
         try:
             context = ssl.create_default_context(cafile=self._authority)
             if self._certificate is not None:
@@ -198,7 +222,10 @@ class Issuer:
 
 
 class _OwnThread(AbstractResolver):
-    """Looks a name up in a thread of its own. The loop's own threads are few, and a name service that is silent would hold them all."""
+    """A DNS resolver that uses a dedicated thread for each lookup.
+
+    An unresponsive DNS server would otherwise block the event loop's small thread pool.
+    """
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
@@ -231,7 +258,7 @@ class _OwnThread(AbstractResolver):
                 ]
             except OSError as error:
                 result = error
-            with suppress(RuntimeError):  # the loop has ended meanwhile
+            with suppress(RuntimeError):  # the event loop has been closed
                 loop.call_soon_threadsafe(tell, result)
 
         threading.Thread(target=look, name="issuer's name", daemon=True).start()
@@ -245,12 +272,14 @@ async def _whole(content: aiohttp.StreamReader, address: str) -> bytes:
     async for piece in content.iter_any():
         found += piece
         if len(found) > ANSWER_BYTES_MAX:
-            raise OperationalError(f"{address} answered more than {ANSWER_BYTES_MAX} bytes")
+            raise OperationalError(f"the response from {address} exceeds {ANSWER_BYTES_MAX} bytes")
     return bytes(found)
 
 
 def _ahead_s(date: str | None) -> float:
-    """By how much the clock that wrote this header is ahead of ours; 0 if it cannot be read."""
+    """Return how many seconds an HTTP `Date` header is ahead of the local clock, or 0 if
+    invalid.
+    """
     with suppress(TypeError, ValueError):
         return parsedate_to_datetime(str(date)).timestamp() - time.time()
     return 0.0
@@ -262,12 +291,15 @@ def _object(data: bytes, address: str) -> dict[str, object]:
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
-        raise OperationalError(f"{address} did not answer with a JSON object")
+        raise OperationalError(f"the response from {address} is not a JSON object")
     return found
 
 
 def _wants_form(offered: Mapping[str, object]) -> bool:
-    """Whether the issuer takes secrets in the form alone. One that names no way takes the header (Discovery 1.0, 3)."""
+    """Return whether the provider accepts client secrets only in the request body.
+
+    If it lists no methods, the default is the header (Discovery 1.0, section 3).
+    """
     ways = offered.get("token_endpoint_auth_methods_supported")
     return (
         isinstance(ways, list)
@@ -279,7 +311,7 @@ def _wants_form(offered: Mapping[str, object]) -> bool:
 def _address_in(document: Mapping[str, object], field: str, source: str) -> str:
     address = document.get(field, "")
     if not isinstance(address, str):
-        raise OperationalError(f"{source}: {field} is not an address")
+        raise OperationalError(f"{source}: {field} is not a URL")
     if address:
         _check_address(address, f"{source}: {field}")
     return address
@@ -292,11 +324,11 @@ def _check_address(address: str, what: str) -> None:
     except ValueError:
         good = False
     if not good or not address.isprintable() or "@" in address or "#" in address:
-        raise OperationalError(f"{what} is {_short(address)}: wants an address https://…")
+        raise OperationalError(f"{what} must be an https:// URL, but is {_short(address)}")
 
 
 def _complaint(data: bytes) -> str:
-    """What an issuer says of a request that it refuses (RFC 6749, 5.2)."""
+    """Format the OAuth error in a response (RFC 6749, 5.2) as a message suffix, or return ""."""
     with suppress(ValueError, RecursionError):
         found = json.loads(data)
         if isinstance(found, dict) and "error" in found:
@@ -306,18 +338,16 @@ def _complaint(data: bytes) -> str:
 
 
 def _short(value: object) -> str:
-    """Somebody else's text, fit for one line of a log."""
+    """Sanitize and truncate untrusted text for a single log line."""
     text = "".join(each if each.isprintable() else "?" for each in str(value))
     return text if len(text) <= WORDS_MAX else f"{text[:WORDS_MAX]}…"
 
 
 def _why(error: BaseException) -> str:
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        return f"its certificate is not believed: {error.certificate_error}"
+        return f"the server's certificate is not trusted: {error.certificate_error}"
     cause = getattr(error, "os_error", None) or error
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno:
-        known = (
-            cause.errno in errno.errorcode
-        )  # a name that cannot be looked up has numbers of its own
+        known = cause.errno in errno.errorcode  # DNS errors use their own error numbers
         return os.strerror(cause.errno).lower() if known else str(cause.strerror).lower()
     return _short(cause) or type(cause).__name__

@@ -1,11 +1,14 @@
-"""The frames that wait for one peer: bounded, sent oldest first, and counted if they are dropped.
+"""The size-limited queue of outgoing frames for one peer.
 
-Two kinds wait. Promises and everything on the consensus channel are *kept*: they are never dropped in silence; when even they
-do not fit, the outbox is overrun and the link must break, since a peer that misses frames without knowing is worse off than one
-that reconnects and asks. The rest is *hearsay*: bodies, requests, answers. When room is needed the oldest hearsay goes, and
-is counted. Nothing supersedes anything: each frame of today's protocol still means something after the next one.
-Decided here: order and loss. Frames leave in the order they came while they fit one message; under backlog the kept ones go
-first. Not here: sockets, peers.
+There are two classes of frames. Reliable frames (those sent with `promise`, and all consensus and
+session frames) are never dropped silently. If one does not fit, the outbox is marked as overrun and
+the connection must be closed, because a peer that reconnects and resynchronizes is better off than
+one that misses frames unknowingly. All other frames, such as transaction bodies, requests and
+responses, are best-effort: when the queue is full, the oldest are dropped and counted. No frame
+supersedes another.
+
+Frames are sent in order as long as they fit in one message. Under backlog, reliable frames go
+first. This module performs no I/O.
 """
 
 from collections import deque
@@ -13,17 +16,17 @@ from collections import deque
 from tallystick.network.wire.frames import Channel, fits
 
 OUTBOX_BYTES_MAX = 64 * 1024 * 1024
-"""For each peer: about a minute of bodies at full speed, or four catch-up answers."""
+"""The maximum bytes queued per peer: about a minute of transactions, or four catch-up responses."""
 
 OUTBOX_FRAMES_MAX = 20_000
-"""For each peer: 500 blocks/s of votes for ten seconds, and bodies beside them."""
+"""The maximum frames queued per peer: ten seconds of votes at 500 blocks/s, plus transactions."""
 
 MESSAGE_BYTES = 1024 * 1024
-"""A message closes before the frame that would pass this size, so that a vote waits behind a megabyte at most."""
+"""The target message size, which keeps a vote from waiting behind more than one megabyte."""
 
 
 class Outbox:
-    """The queue of one connection; a new connection begins with a new one."""
+    """The outgoing frame queue of one connection. Each new connection starts with an empty one."""
 
     __slots__ = (
         "_bytes_max",
@@ -46,20 +49,20 @@ class Outbox:
         self._number = 0
         self._size = 0
         self.dropped = 0
-        """Frames of hearsay that were given up."""
+        """The number of best-effort frames that were dropped."""
         self.overrun = False
-        """A frame that must not be lost did not fit: break the link."""
+        """True if a reliable frame did not fit. The connection must then be closed."""
 
     def __len__(self) -> int:
         return len(self._kept) + len(self._hearsay)
 
     @property
     def size(self) -> int:
-        """Bytes that wait."""
+        """The number of bytes queued."""
         return self._size
 
     def put(self, frame: bytes, promise: bool) -> None:
-        """Queue a frame, dropping the oldest hearsay if there is no room."""
+        """Queue a frame, dropping the oldest best-effort frames if the queue is full."""
         keep = promise or frame[0] == Channel.CONSENSUS or frame[0] == Channel.SESSION
         if not self._has_room(len(frame)):
             self._make_room(len(frame))
@@ -74,7 +77,9 @@ class Outbox:
         (self._kept if keep else self._hearsay).append((self._number, frame))
 
     def take(self) -> list[bytes]:
-        """The frames of the next message; empty when nothing waits."""
+        """Remove and return the frames for the next message. The list is empty if nothing is
+        queued.
+        """
         frames: list[bytes] = []
         size = 0
         backlog = self._size > MESSAGE_BYTES
@@ -89,7 +94,7 @@ class Outbox:
         return frames
 
     def _next(self, backlog: bool) -> deque[tuple[int, bytes]]:
-        """The queue whose turn it is."""
+        """Return the queue from which the next frame is sent."""
         if not self._kept:
             return self._hearsay
         if backlog or not self._hearsay:

@@ -1,7 +1,8 @@
-"""The rules by which two nodes connect: who dials, the first frames, when to refuse, and how long to wait before the next try.
+"""The peer handshake rules: which node dials, the hello exchange, refusals and reconnect backoff.
 
-TLS has already shown which key the peer holds (`network.transport.tls`); the hello shows that both mean the same network.
-Decided here: rules only. Not here: sockets, time, random numbers (they come in as arguments).
+TLS authenticates the peer's key (`tallystick.network.transport.tls`), and the hello confirms that
+both nodes belong to the same network. This module performs no I/O; the caller supplies time and
+randomness.
 """
 
 from enum import IntEnum
@@ -16,23 +17,26 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.transactions import Bytes32, Chain
 
 PROTOCOL_VERSION = 4
-"""Of everything that nodes say to each other. Nodes of different versions refuse each other in words."""
+"""The version of the peer protocol. Nodes with different versions refuse to connect and say why."""
 
 OBSERVER_ID_MIN = 1_000
-"""Ids from here on read and never vote."""
+"""The lowest observer id. Observers never vote."""
 
 BACK_OFF_MS_MIN = 50
 BACK_OFF_MS_MAX = 1_000
-"""Between two dials of one peer: short enough that a restarted leader's peers are back within a second."""
+"""The maximum reconnect delay, so that a restarted leader's peers reconnect within a second."""
 
 HELLO_SECONDS_MAX = 5.0
-"""From the open WebSocket to the peer's hello."""
+"""The timeout for the peer's hello after the WebSocket opens."""
 
 HEARTBEAT_SECONDS = 4.0
-"""Between pings; a peer that answers none for half of that is gone. A killed process is noticed at once by its socket."""
+"""The ping interval. A peer that does not respond within half of it is disconnected.
+
+A killed process is detected immediately, because its socket closes.
+"""
 
 REFUSAL_CHARACTERS_MAX = 512
-"""The sentence that says why."""
+"""The maximum length of a refusal message."""
 
 
 class Role(IntEnum):
@@ -41,12 +45,12 @@ class Role(IntEnum):
 
 
 def role_of(node: NodeId) -> Role:
-    """The role of a node, which follows from its id."""
+    """Return whether a node is a validator or an observer, based on its id."""
     return Role.OBSERVER if node >= OBSERVER_ID_MIN else Role.MEMBER
 
 
 class Hello(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
-    """The first frame of both sides."""
+    """The first frame that each side of a connection sends."""
 
     version: Annotated[int, Meta(ge=0, lt=2**16)]
     chain: Chain
@@ -56,7 +60,7 @@ class Hello(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, ta
 
 
 class Refusal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """The last frame before the connection closes: why."""
+    """The last frame before a connection is closed, with the reason."""
 
     sentence: Annotated[str, Meta(max_length=REFUSAL_CHARACTERS_MAX)]
 
@@ -73,43 +77,58 @@ def refusal_frame(sentence: str) -> bytes:
 
 
 def session_message(frame: bytes) -> Hello | Refusal | None:
-    """What a frame says on the session channel, None on another channel, or `Refused`."""
+    """Decode a session frame, or return None for another channel. Raises `Refused` if malformed."""
     channel, payload = unpack(frame)
     return SESSION.decode(payload) if channel is Channel.SESSION else None
 
 
 def dials(me: NodeId, peer: NodeId) -> bool:
-    """One connection per pair: the lower member dials; observers dial members; nobody dials an observer."""
+    """Return whether node `me` is the one that dials `peer`.
+
+    Between validators, the lower id dials. Observers dial validators and are never dialled.
+    """
     if role_of(peer) is Role.OBSERVER:
         return False
     return role_of(me) is Role.OBSERVER or me < peer
 
 
 def objection(mine: Hello, theirs: Hello, authenticated: NodeId) -> str | None:
-    """Why this hello is refused, in a sentence for the peer's operator; None when the two may talk.
+    """Validate a peer's hello, and return the refusal message for its operator or None if it is
+    valid.
 
-    `authenticated` is the node whose pinned key the TLS session showed.
+    `authenticated` is the id of the node whose pinned key the peer presented over TLS.
     """
     if theirs.version != mine.version:
-        return f"we speak protocol version {mine.version}, you speak {theirs.version}"
+        return (
+            f"protocol version mismatch: this node uses version {mine.version}, your node uses "
+            f"{theirs.version}"
+        )
     if theirs.genesis_hash != mine.genesis_hash or theirs.chain != mine.chain:
         return (
-            f"we are on chain {mine.chain} (genesis {mine.genesis_hash.hex()[:16]}), "
-            f"you are on chain {theirs.chain} (genesis {theirs.genesis_hash.hex()[:16]})"
+            f"network mismatch: this node is on chain {mine.chain} (genesis "
+            f"{mine.genesis_hash.hex()[:16]}), your node is on chain {theirs.chain} (genesis "
+            f"{theirs.genesis_hash.hex()[:16]})"
         )
     if theirs.node != authenticated:
         return (
-            f"your TLS key is pinned for node {authenticated}, you say you are node {theirs.node}"
+            f"your TLS key is pinned for node {authenticated}, but your hello claims to be "
+            f"node {theirs.node}"
         )
     if theirs.role != role_of(theirs.node):
-        return f"node {theirs.node} is {role_of(theirs.node).name.lower()} by its id"
+        return (
+            f"role mismatch: the id of node {theirs.node} requires the role "
+            f"{role_of(theirs.node).name.lower()}"
+        )
     if theirs.node == mine.node:
-        return f"both ends say that they are node {mine.node}"
+        return f"both ends of the connection claim to be node {mine.node}"
     return None
 
 
 def back_off_ms(attempt: int, draw: float) -> int:
-    """Before dial number `attempt` (from 0) after a failure. `draw` in [0, 1) spreads nodes that failed together."""
+    """Return the exponential backoff before reconnect `attempt` (from 0), in milliseconds.
+
+    `draw` is a random number in [0, 1) that adds jitter.
+    """
     ceiling = min(BACK_OFF_MS_MAX, BACK_OFF_MS_MIN << min(attempt, 10))
     return ceiling // 2 + int((ceiling - ceiling // 2) * draw)
 
@@ -120,4 +139,4 @@ CHANNELS: dict[Role, frozenset[Channel]] = {
     ),
     Role.OBSERVER: frozenset({Channel.CATCH_UP}),
 }
-"""What a peer of each role may say to us and hear from us once the hello is done."""
+"""The channels that a peer of each role may use after the hello exchange."""

@@ -1,7 +1,8 @@
-"""Lets printing never fail, so that a command's exit code does not depend on who reads its output.
+"""Wraps standard output so that a write error cannot change a command's exit code.
 
-A reader that has gone (`| head -1`), a full disk, a closed standard output and a character that the terminal lacks raise errors at
-any print, and once more when Python ends. Here they are caught and remembered. Not here: what they mean for a command's exit code.
+A closed pipe (`| head -1`), a full disk, a closed standard output or an unencodable character can
+make any `print` fail, and fail again at interpreter exit. This module catches and records those
+errors. The caller decides how they affect the exit code.
 """
 
 import errno
@@ -13,34 +14,37 @@ from typing import Any, TextIO, cast
 
 
 class Patient:
-    """A text stream whose `write` and `flush` never fail. `lost` is the first error; nothing is written after it."""
+    """A text stream wrapper that suppresses write errors.
+
+    The first error is stored in `lost`, and later output is discarded.
+    """
 
     buffer = None
-    """Hidden: who writes past this stream would meet its errors."""
+    """Hidden, because writing to the underlying buffer would bypass the error handling."""
 
     def __init__(self, stream: TextIO | None) -> None:
-        """`stream` is None where Python found it closed at the start."""
+        """Wrap `stream`, which is None if it was already closed when Python started."""
         self._stream = stream
         self.lost: Exception | None = None
 
     @property
     def encoding(self) -> str:
-        """Of the stream behind."""
+        """The encoding of the underlying stream."""
         return getattr(self._stream, "encoding", None) or "utf-8"
 
     def write(self, text: str) -> int:
-        """The length of the text, written or not."""
+        """Write `text` and return its length, even if the write failed."""
         if not isinstance(text, str):
-            raise TypeError(f"text is written here, not {type(text).__name__}")
+            raise TypeError(f"write() argument must be str, not {type(text).__name__}")
         if self._stream is not None and self.lost is None:
             try:
                 self._stream.write(self._readable(text))
-            except (OSError, ValueError) as error:  # ValueError: it was closed
+            except (OSError, ValueError) as error:  # ValueError means that the stream was closed
                 self.lost = error
         return len(text)
 
     def flush(self) -> None:
-        """Hand on what was written."""
+        """Flush the underlying stream, recording any error instead of raising it."""
         if self._stream is not None and self.lost is None:
             try:
                 self._stream.flush()
@@ -52,15 +56,17 @@ class Patient:
 
     @property
     def reader_left(self) -> bool:
-        """Nobody wants to read on, which is no error."""
+        """Whether the reader closed the pipe, which is not treated as an error."""
         return isinstance(self.lost, OSError) and self.lost.errno == errno.EPIPE
 
     def _readable(self, text: str) -> str:
-        """The text with what the stream's encoding lacks written out as escapes."""
+        """Replace characters that the stream cannot encode with backslash escapes."""
         return text.encode(self.encoding, "backslashreplace").decode(self.encoding)
 
     def settle(self) -> None:
-        """Let what Python still has to write of a failed stream go nowhere: its last flush would change the exit code to 120."""
+        """Redirect a failed stream to the null device, or Python's final flush would exit with code
+        120.
+        """
         if self._stream is None or self.lost is None:
             return
         with suppress(OSError, ValueError):
@@ -75,7 +81,7 @@ class Patient:
 
 @contextmanager
 def patient_output() -> Iterator[Patient]:
-    """Put standard output and standard error behind `Patient` streams for a while; the value is that of standard output."""
+    """Temporarily wrap stdout and stderr in `Patient` streams, and yield the stdout wrapper."""
     _occupy_standard_files()
     before = sys.stdout, sys.stderr
     output, errors = Patient(before[0]), Patient(before[1])
@@ -90,9 +96,12 @@ def patient_output() -> Iterator[Patient]:
 
 
 def _occupy_standard_files() -> None:
-    """Open the three standard files that are closed, or a connection would get such a number and whoever prints would write into it."""
+    """Open the null device on any closed standard descriptor.
+
+    Otherwise a socket could get that descriptor number and receive printed output.
+    """
     for number in range(3):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # the lowest free number is this one
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest free descriptor, which is this one

@@ -1,4 +1,8 @@
-"""The AML rules: `active_rules` returns those in force at a height, `evaluate` applies them to one payment."""
+"""Anti-money-laundering (AML) rules that the ledger enforces.
+
+`active_rules` returns the rules in force at a block height, and `evaluate` applies them to a
+payment.
+"""
 
 from tallystick.contracts.aml.evaluate import evaluate
 from tallystick.contracts.aml.explain import explain

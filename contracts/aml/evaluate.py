@@ -1,7 +1,9 @@
-"""How the AML rules judge a payment: all run, the strongest outcome wins, every finding is kept.
+"""Evaluates the AML rules for a payment and combines their findings.
 
-Between equals the first in rule order names the reason. HOLD gives a rejection, unless a person is asked (`asking`). A level of the ledger names the judgement that its
-blocks use (`Level.aml`); one that a network has used is never changed.
+Every rule runs and every finding is kept. The most severe outcome wins; on a tie, the first rule
+determines the reason code. HOLD results in a rejection unless the payment is eligible for manual
+review (see `asking`). Each protocol level selects a version of the evaluation (`Level.aml`). A
+version that a network has used must never change.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,9 +24,11 @@ _REASONS = {R01: RejectReason.CAP_PER_PAYMENT, R04: RejectReason.ROLLING_TOTAL}
 def evaluate(
     limits: Limits, amount_minor: int, sent_minor: int
 ) -> tuple[tuple[Finding, ...], RejectReason | None]:
-    """Apply the rules for one asset and tier to a payment. Return each rule's finding, and why the payment is rejected (None: it may pass).
+    """Apply the AML limits of one asset and tier to a payment.
 
-    The reason is that of the strongest finding. `sent_minor`: what the debtor sent of the asset in the 24 hours before.
+    Returns each rule's finding and the rejection reason, or None as the reason if the payment is
+    allowed. The reason comes from the most severe finding. `sent_minor` is the amount of this asset
+    that the payer sent in the previous 24 hours.
     """
     cap = payment_cap(limits.cap, amount_minor)
     total = rolling_total(limits.rolling, amount_minor, sent_minor)
@@ -35,9 +39,11 @@ def evaluate(
 def asking(
     limits: Limits, findings: tuple[Finding, ...], amount_minor: int
 ) -> tuple[tuple[Finding, ...], bool]:
-    """Return what the rules find on a payment to which they object and that may wait, and whether a person decides about it.
+    """Determine whether a payment that failed an AML rule goes to manual review.
 
-    Rule R02 says up to which amount people decide. Then an objection means HOLD, whatever the rule says otherwise.
+    Rule R02 sets the largest amount that is eligible for review. For an eligible payment, every
+    REJECT finding is reduced to HOLD. Returns the updated findings and whether the payment is
+    eligible.
     """
     if limits.people is None:
         return findings, False
@@ -51,7 +57,7 @@ def asking(
 Judgement: TypeAlias = Callable[[Limits, int, int], tuple[tuple[Finding, ...], RejectReason | None]]
 
 JUDGEMENTS: Final[Mapping[int, Judgement]] = {1: evaluate}
-"""Version (`Level.aml`) → what judges a payment in blocks of such a level."""
+"""The AML evaluation function for each version (`Level.aml`)."""
 
 
 def _reason(finding: Finding) -> RejectReason:

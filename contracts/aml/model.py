@@ -1,8 +1,11 @@
-"""The four outcomes that an AML rule can have: ALLOW < REPORT < HOLD < REJECT.
+"""The four outcomes of an AML rule, by increasing severity: ALLOW, REPORT, HOLD, REJECT.
 
-A rule turns a payment into one `Finding`, which stands in the payment's receipt. Every node must compute the same finding, so a rule uses
-integers only, and reads no clock.
-Not here: the rules themselves (`rules`), from which height on one is in force (`rule_set`), how findings combine (`evaluate`).
+A rule produces one `Finding` per payment, which is recorded in the receipt. Every node must compute
+the same finding, so rules use only integers and never read a clock.
+
+The rules are in `tallystick.contracts.aml.rules`, their activation heights in
+`tallystick.contracts.aml.rule_set`, and the combination of findings in
+`tallystick.contracts.aml.evaluate`.
 """
 
 from enum import IntEnum
@@ -10,7 +13,7 @@ from typing import Final
 
 
 class RuleOutcome(IntEnum):
-    """What one rule wants done with a payment. Stronger is larger."""
+    """The action that an AML rule requests for a payment. Larger values are more severe."""
 
     ALLOW = 0
     REPORT = 1
@@ -18,11 +21,11 @@ class RuleOutcome(IntEnum):
     REJECT = 3
 
 
-# Plain integers for the hot path: comparing members of an IntEnum costs ten times as much.
+# Plain integers for the hot path, because comparing IntEnum members is ten times slower.
 ALLOW: Final = int(RuleOutcome.ALLOW)
 REPORT: Final = int(RuleOutcome.REPORT)
 HOLD: Final = int(RuleOutcome.HOLD)
 REJECT: Final = int(RuleOutcome.REJECT)
 
 MISSING_VERSION: Final = 0
-"""`Finding.version` when no rule is set; real versions begin at 1."""
+"""The value of `Finding.version` when the rule is not configured. Real versions start at 1."""

@@ -1,4 +1,7 @@
-"""Computes what an account may still send now, and within 24 hours. For people: nothing here decides about a payment."""
+"""Computes how much an account can still send under its AML limits.
+
+The result is informational and has no effect on payment outcomes.
+"""
 
 from dataclasses import dataclass
 
@@ -8,20 +11,26 @@ from tallystick.contracts.aml.windows import Window, hour_of
 
 @dataclass(frozen=True, slots=True)
 class Headroom:
-    """What an account may still send of one asset, in minor units. A limit is None if no such rule is set; then nothing may be sent."""
+    """An account's remaining AML allowance for one asset, in minor units.
+
+    A limit is None if its rule is not configured, in which case nothing can be sent.
+    """
 
     asset: str
     cap_minor: int | None
     limit_minor: int | None
     sent_minor: int
     headroom_minor: int
-    """The largest payment that both rules would allow now."""
+    """The largest payment that both limits currently allow."""
 
 
 def headroom(
     rules: ActiveRules, tier: int, window: Window | None, asset: str, time_ms: int
 ) -> Headroom:
-    """Return what an account of `tier` may still send of `asset` in a block of `time_ms`. `window`: what it has sent so far."""
+    """Return how much of `asset` an account of `tier` can still send at block time `time_ms`.
+
+    `window` holds the amounts that the account has sent so far.
+    """
     limits = rules.get((asset, tier), NO_LIMITS)
     sent_minor = 0 if window is None else window.sent_minor(hour_of(time_ms))
     cap = None if limits.cap is None else limits.cap.limit_minor

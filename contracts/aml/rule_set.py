@@ -1,8 +1,9 @@
-"""Which AML limits are in force at a height, read from the ledger's record of them.
+"""Determines from the ledger's `rules` record which AML limits are in force at a block height.
 
-A limit is set for an asset and a tier, in versions; each version has the height from which on it counts, and the highest version whose
-height has come is in force. Those of genesis count from height 0 on; later ones come from changes (`contracts.changes`).
-Not here: the record's bytes (`network.proofs.governed`).
+Limits are versioned per asset and tier. Each version has an activation height, and the highest
+activated version is in force. Genesis limits apply from height 0; later versions are added by
+`tallystick.contracts.changes`. The record format is defined in
+`tallystick.network.proofs.governed`.
 """
 
 from bisect import bisect_right
@@ -29,26 +30,26 @@ from tallystick.network.wire.genesis import RuleEntry
 
 
 class Limits(Struct, frozen=True, gc=False):
-    """The rules in force for one asset and tier."""
+    """The AML rules in force for one asset and tier."""
 
     cap: PaymentCap | None = None
-    """None: the rule is not set, so no payment passes it."""
+    """The per-payment cap (R01). If None, no payment passes this rule."""
     rolling: RollingTotal | None = None
-    """As `cap`."""
+    """The 24-hour limit (R04). If None, no payment passes this rule."""
     people: FourEyes | None = None
-    """None: nobody is asked about a payment to which the others object."""
+    """The manual review limit (R02). If None, payments are never held for review."""
     score: ScoreLimit | None = None
-    """None: no score is asked for."""
+    """The fraud score rule (R28). If None, fraud scores are ignored."""
 
 
 NO_LIMITS: Final = Limits()
 
 ActiveRules = Mapping[tuple[str, int], Limits]
-"""(asset code, tier) → the rules in force. A missing key means `NO_LIMITS`."""
+"""The rules in force, keyed by (asset code, tier). A missing key means `NO_LIMITS`."""
 
 
 def record_of(rules: Iterable[RuleEntry]) -> bytes:
-    """Return the record of the rules in a genesis document. They are in force from height 0 on."""
+    """Encode the AML rules of a genesis document as a `rules` record that applies from height 0."""
     entries = sorted(
         (
             FirstLimit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor)
@@ -60,29 +61,32 @@ def record_of(rules: Iterable[RuleEntry]) -> bytes:
 
 
 def active_rules(record: bytes | None, height: int) -> ActiveRules:
-    """Return the rules in force at `height`. Without a record no rule is set, and every payment is rejected."""
+    """Return the AML rules in force at `height`.
+
+    If `record` is None, no rule is configured and every payment is rejected.
+    """
     heights, _ = _decoded(record)
     return _since(record, heights[bisect_right(heights, height) - 1])
 
 
 @lru_cache(maxsize=8)
 def _decoded(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
-    """Decode the record. Return the heights at which limits change, ascending from 0, and the limits."""
+    """Decode the `rules` record into its activation heights (ascending from 0) and its limits."""
     try:
         limits = limits_in(record)
     except Refused as refused:
-        broken("the record of rules does not decode", detail=refused.detail)
+        broken("cannot decode the AML rules record", detail=refused.detail)
     return sorted({0, *(limit.from_height for limit in limits)}), limits
 
 
 @lru_cache(maxsize=8)
 def _since(record: bytes | None, height: int) -> ActiveRules:
-    """Return the rules that come into force at one of the heights of `_decoded`."""
+    """Return the rules in force from `height`, one of the activation heights from `_decoded`."""
     return rules_of(in_force(_decoded(record)[1], height))
 
 
 def rules_of(limits: Iterable[Limit]) -> ActiveRules:
-    """Return limits as the rules read them; there is one at most for each rule, asset and tier."""
+    """Group limits by asset and tier. The input has at most one per rule, asset and tier."""
     caps: dict[tuple[str, int], PaymentCap] = {}
     totals: dict[tuple[str, int], RollingTotal] = {}
     people: dict[tuple[str, int], FourEyes] = {}

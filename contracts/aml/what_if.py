@@ -1,7 +1,8 @@
-"""What other limits would have done to payments that the ledger has decided already. It judges nothing that counts.
+"""Replays past payments against proposed AML limits to show which outcomes would change.
 
-Payments are played in their order, with sums of their own: a payment that would have been refused does not count into the sum that the next
-one meets. Balances are not played, so a payment that the limits let through may still have lacked money.
+The simulation does not affect the ledger. Payments are replayed in order with separate running
+totals, so a payment that would have been rejected does not count towards later totals. Balances are
+not simulated: a payment that passes the proposed limits might still have lacked funds.
 """
 
 from collections.abc import Callable, Collection
@@ -21,21 +22,21 @@ BY_RULE: Final = frozenset(
         RejectReason.MISSING_RULE,
     )
 )
-"""Reasons that a limit gives."""
+"""The numbers of the rejection reasons that AML limits produce."""
 
 
 class Verdict(Enum):
-    """What the other limits change about a payment."""
+    """How the proposed limits would change a payment's outcome."""
 
     SAME = auto()
     REFUSED = auto()
-    """It settled, and would have been refused."""
+    """The payment settled, but the proposed limits would have rejected it."""
     PASSES = auto()
-    """A limit refused it, and none of these would have."""
+    """An AML limit rejected the payment, but the proposed limits would have allowed it."""
 
 
 class WhatIf:
-    """Plays payments against other limits, one after the other."""
+    """Replays payments in order against proposed AML limits."""
 
     def __init__(
         self,
@@ -43,7 +44,11 @@ class WhatIf:
         tried: Collection[tuple[str, int]],
         tier_of: Callable[[bytes], int],
     ) -> None:
-        """`tried`: the (asset, tier) whose limits are other ones; all others' payments stay as they are. `tier_of`: an account's tier."""
+        """Set up a simulation of `rules`.
+
+        `tried` lists the (asset, tier) pairs whose limits differ; other payments are unaffected.
+        `tier_of` returns an account's tier.
+        """
         self._rules = rules
         self._tried = frozenset(tried)
         self._assets = frozenset(asset for asset, _ in tried)
@@ -52,7 +57,9 @@ class WhatIf:
         self._sent: dict[tuple[bytes, str], Window] = {}
 
     def concerns(self, payer: bytes, asset: str) -> int | None:
-        """Return the payer's tier if its payments in this asset meet other limits, else None."""
+        """Return the payer's tier if the proposed limits apply to its payments in `asset`, else
+        None.
+        """
         if asset not in self._assets:
             return None
         tier = self._tiers.get(payer)
@@ -63,7 +70,11 @@ class WhatIf:
     def judge(
         self, payer: bytes, asset: str, tier: int, amount_minor: int, hour: int, reason: int
     ) -> tuple[Verdict, RejectReason | None]:
-        """Return what changes for a payment, and why it would have been refused. `reason`: 0 if it settled, else why it did not."""
+        """Replay one payment and return how its outcome changes and the new rejection reason, if
+        any.
+
+        `reason` is the number of the original rejection reason, or 0 if the payment settled.
+        """
         if reason and reason not in BY_RULE:
             return Verdict.SAME, None
         key = payer, asset

@@ -1,8 +1,10 @@
-"""What an account sent of an asset in the last 24 hours, kept in its own record as one sum for each hour.
+"""Tracks how much of an asset an account sent in the last 24 hours, as hourly totals.
 
-The running hour has only begun, so 25 sums are kept: together they cover 24 to 25 hours, never less. Money can be sent around many
-times, so a sum may exceed any supply cap; it stops at the largest number that can be written and never raises.
-Only settled payments are counted. Not here: the limit, and what happens above it (`rules.totals`).
+The totals are stored in the account record. The current hour is incomplete, so 25 buckets are kept;
+they cover between 24 and 25 hours. The same funds can circulate many times, so a total can exceed
+the supply cap. Totals therefore saturate instead of overflowing.
+
+Only settled payments are counted. The limit is enforced in `tallystick.contracts.aml.rules.totals`.
 """
 
 from typing import Annotated
@@ -14,34 +16,34 @@ from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.reasons import RejectReason
 
 BUCKET_MS = 3_600_000
-"""Length of a bucket: one hour of block time, counted from 1970."""
+"""The length of a bucket: one hour of block time, aligned to the Unix epoch."""
 
 BUCKETS = 25
-"""Hours that are remembered, the running one included."""
+"""The number of hourly buckets kept, including the current hour."""
 
 Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 Sum = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 
 
 def hour_of(time_ms: int) -> int:
-    """Return the number of the hour that a block of `time_ms` falls into."""
+    """Return the number of whole hours between the Unix epoch and `time_ms`."""
     return time_ms // BUCKET_MS
 
 
 class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What one account sent of one asset, by the hour. Amounts are in minor units; a sum stops at 2**63 - 1."""
+    """Hourly totals that one account sent of one asset, in minor units, saturating at 2**63 - 1."""
 
     hour: Hour
-    """The latest hour with a settled payment."""
+    """The most recent hour in which a payment settled."""
     current_minor: Sum
-    """Sent in that hour."""
+    """The amount sent during `hour`."""
     earlier_minor: Sum
-    """Sum over `earlier`, kept so that a payment need not add up 24 numbers."""
+    """The cached sum of `earlier`, which saves adding 24 numbers for each payment."""
     earlier: Annotated[tuple[tuple[Hour, Sum], ...], Meta(max_length=BUCKETS - 1)] = ()
-    """(hour, sent) of the remembered earlier hours with any payment, ascending."""
+    """(hour, amount sent) for each retained earlier hour with a payment, oldest first."""
 
     def sent_minor(self, hour: int) -> int:
-        """Return what was sent in the 25 hours that end with `hour`."""
+        """Return the total sent in the 25 hourly buckets that end with `hour`."""
         total = self.current_minor + self.earlier_minor
         if hour > self.hour:
             oldest = hour - BUCKETS + 1
@@ -53,7 +55,10 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
         return total
 
     def with_payment(self, hour: int, amount_minor: int) -> "Window":
-        """Return this window with a payment added that settled in `hour`. A payment of an earlier hour than the latest counts into the latest."""
+        """Return a copy of the window that includes a payment settled in `hour`.
+
+        A payment from before the most recent hour is counted in the most recent hour.
+        """
         if hour <= self.hour:
             current = self.current_minor + amount_minor
             if current > AMOUNT_MINOR_MAX:
@@ -65,18 +70,22 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
         return Window(hour, amount_minor, _saturated_sum(earlier), earlier)
 
     def check(self) -> None:
-        """Raise `Refused(NON_CANONICAL)` unless `with_payment` could have made this window."""
+        """Raise `Refused(NON_CANONICAL)` if the window's buckets or cached total are
+        inconsistent.
+        """
         hours = [at for at, _ in self.earlier]
         oldest = self.hour - BUCKETS + 1
         if hours != sorted(set(hours)) or (
             hours and not oldest <= hours[0] <= hours[-1] < self.hour
         ):
             raise Refused(
-                RejectReason.NON_CANONICAL, "a window's hours are not ascending or not within 25"
+                RejectReason.NON_CANONICAL,
+                "the AML window's hours are not in ascending order or span more than 25 hours",
             )
         if self.earlier_minor != _saturated_sum(self.earlier):
             raise Refused(
-                RejectReason.NON_CANONICAL, "a window's sum is not the sum of its buckets"
+                RejectReason.NON_CANONICAL,
+                "the AML window's total does not match the sum of its buckets",
             )
 
 

@@ -1,1 +1,4 @@
-"""The ledger in Ethereum's words: assets as ERC-20 contracts, payments as transactions and logs, JSON-RPC. Bytes in, values out."""
+"""An Ethereum JSON-RPC view of the ledger, without I/O.
+
+Assets appear as ERC-20 contracts, and payments as transactions and logs.
+"""

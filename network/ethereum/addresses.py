@@ -1,7 +1,8 @@
-"""Which account an Ethereum address stands for: the one place that decides it. docs/web3.md tells it to people.
+"""Resolves Ethereum addresses to ledger accounts. See `docs/web3.md` for the user's view.
 
-Every account has one address of its own for ever: that of its key when it was opened, if it had one key and no earlier account has that
-address; else its own 20 bytes. Beside it, a key's address finds the accounts that this key can spend from alone today.
+Every account has one permanent address. If the account was opened with a single key whose address
+no earlier account has, that is its address; otherwise the 20-byte account id is used. A key's
+address also resolves to the accounts that the key can currently spend from on its own.
 """
 
 from collections.abc import Sequence
@@ -17,33 +18,33 @@ from tallystick.network.wire.eip712 import keccak
 
 
 def address_of(key: bytes) -> bytes:
-    """20 bytes: the address of a compressed public key, as every wallet shows it."""
+    """Return the 20-byte Ethereum address of a compressed public key."""
     return keccak(PublicKey(key).format(compressed=False)[1:])[-20:]
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """An account and its address."""
+    """A ledger account and its permanent Ethereum address."""
 
     account: bytes
     address: bytes
-    """Its own for ever. Logs and receipts name it."""
+    """The account's permanent address, as used in logs and receipts."""
 
 
 class Directory(Protocol):
-    """Whoever knows the accounts."""
+    """The interface for looking up accounts by Ethereum address."""
 
     def holder_at(self, address: bytes) -> Holder | None:
-        """The account whose own address it is, or whose id."""
+        """Return the account whose permanent address or id is `address`, or None."""
         ...
 
     def spent_by(self, address: bytes) -> Sequence[Holder]:
-        """The accounts that the key of this address can spend from alone, the oldest first."""
+        """Return the accounts that this address's key can spend from on its own, oldest first."""
         ...
 
 
 def found_at(directory: Directory, address: bytes) -> Holder | None:
-    """The account that an address stands for; None if there is none. `RpcError` names several."""
+    """Return the account for an Ethereum address, or None. Raises `RpcError` if it is ambiguous."""
     known = directory.holder_at(address)
     if known is not None:
         return known
@@ -54,22 +55,33 @@ def found_at(directory: Directory, address: bytes) -> Holder | None:
 
 
 def payee_at(directory: Directory, address: bytes) -> Holder:
-    """Who is paid at an address. `RpcError` if there is no such account, or if the key that gave an account its address spends from others
-    alone: whoever names that address may well mean these."""
+    """Return the account that receives payments sent to an Ethereum address.
+
+    Raises `RpcError` if there is none or the address is ambiguous. It is also ambiguous if the key
+    behind an account's permanent address now controls only other accounts, because the payer might
+    mean one of those.
+    """
     found = found_at(directory, address)
     if found is None:
-        sentence = f"No account has the address {hexes.address(address)}: its owner's bank opens one for his key."
+        sentence = (
+            f"No account has the address {hexes.address(address)}. The payee must ask their bank "
+            "to open an account for this key."
+        )
         raise reverted(sentence)
     if address == found.address != found.account:
         spent = directory.spent_by(address)
-        if spent and found not in spent:  # its key has left this account, and has others
+        # the key was replaced on this account and now controls others
+        if spent and found not in spent:
             raise several(address, [found, *spent])
     return found
 
 
 def payer_of(directory: Directory, address: bytes) -> Holder:
-    """From which account the key of an address pays: the only one that it can spend from alone, or of several the one whose own address it
-    is. `RpcError` if there is none, or no such one among several."""
+    """Return the account that the key with this Ethereum address pays from.
+
+    If the key controls several accounts, the one whose permanent address matches is used. Raises
+    `RpcError` if the key controls no account or the choice is ambiguous.
+    """
     spent = directory.spent_by(address)
     if len(spent) == 1:
         return spent[0]
@@ -80,14 +92,16 @@ def payer_of(directory: Directory, address: bytes) -> Holder:
         raise several(address, spent)
     raise RpcError(
         REFUSED,
-        f"The key of {hexes.address(address)} can spend from no account alone: a bank opens one for it.",
+        f"The key of {hexes.address(address)} is not the sole signer of any account. Ask your "
+        "bank to open an account for it.",
     )
 
 
 def several(address: bytes, holders: Sequence[Holder]) -> RpcError:
-    """The error for an address that could mean more than one account."""
+    """Return the error for an address that matches more than one account."""
     named = ", ".join(hexes.address(each.address) for each in holders[:5])
     return RpcError(
         REFUSED,
-        f"{hexes.address(address)} could mean {len(holders)} accounts: use the address of one of them, such as {named}.",
+        f"{hexes.address(address)} matches {len(holders)} accounts. Use the address of one of "
+        f"them, such as {named}.",
     )

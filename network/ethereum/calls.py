@@ -1,4 +1,4 @@
-"""What an asset's contract answers, and what it would say to a transfer (`eth_call`, `eth_estimateGas`)."""
+"""Implements `eth_call` and `eth_estimateGas` for the assets' ERC-20 contracts."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,26 +12,28 @@ from tallystick.network.ethereum.hexes import data_from, quantity_from
 from tallystick.network.ethereum.reads import Reads
 
 NO_ALLOWANCES = (
-    "Nobody pays from another's account here: its owner signs each payment, with `transfer`."
+    "Allowances are not supported. The account's owner must sign each payment, using `transfer`."
 )
-NO_COIN = "This network has no coin of its own, only assets: send value 0, and call `transfer` of an asset's contract."
+NO_COIN = (
+    "This network has no native coin. Set value to 0 and call `transfer` on an asset's contract."
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A `transfer` that somebody wants to make, not looked up yet."""
+    """A requested ERC-20 `transfer` whose addresses have not been resolved yet."""
 
     payer: bytes | None
-    """The address in `from`."""
+    """The transaction's `from` address, if any."""
     payee: bytes
     asset: str
     amount_minor: int
 
 
 def call_of(assets: Assets, written: object) -> tuple[str, Call] | None:
-    """The asset and the function that a transaction calls; None if no contract has its address."""
+    """Decode an Ethereum transaction into an asset code and a call, or None if `to` is no asset."""
     if not isinstance(written, Mapping):
-        raise bad_params("A transaction is an object with to and data.")
+        raise bad_params("The transaction must be an object with to and data.")
     if quantity_from(written.get("value") or 0, "value"):
         raise reverted(NO_COIN)
     to = written.get("to")
@@ -41,26 +43,32 @@ def call_of(assets: Assets, written: object) -> tuple[str, Call] | None:
 
 
 def order_of(assets: Assets, written: Mapping[str, Any]) -> Order:
-    """The payment that a transaction asks for. `RpcError` for anything else."""
+    """Decode an Ethereum transaction as an ERC-20 transfer, or raise `RpcError` if it is not
+    one.
+    """
     called = call_of(assets, written)
     if called is None:
         raise reverted(
-            "Only calls of an asset's contract can be sent, and no asset has the address in `to`."
+            "The `to` address is not an asset's contract. Only calls to asset contracts can "
+            "be sent."
         )
     code, call = called
     if call.function is not Function.TRANSFER:
         allowance = call.function in (Function.APPROVE, Function.TRANSFER_FROM)
         raise reverted(
-            NO_ALLOWANCES if allowance else f"`{call.function.value[0]}` only reads: call it."
+            NO_ALLOWANCES
+            if allowance
+            else f"`{call.function.value[0]}` is read-only. Use eth_call instead of sending a "
+            "transaction."
         )
     payer = None if written.get("from") is None else data_from(written["from"], "from", 20)
     return Order(payer, call.addresses[0], code, call.value)
 
 
 def check_order(reads: Reads, order: Order) -> tuple[Holder | None, Holder]:
-    """Payer and payee. `RpcError` with the reason for which the ledger would reject the payment now."""
+    """Resolve a transfer's payer and payee. Raises `RpcError` if the ledger would reject it now."""
     if not order.amount_minor:
-        raise reverted("A payment moves at least one minor unit.")
+        raise reverted("The amount must be at least one minor unit.")
     payee = payee_at(reads, order.payee)
     payer = None
     if order.payer is not None and any(order.payer):
@@ -77,7 +85,9 @@ def answer_call(
     written: object,
     height: int,
 ) -> bytes:
-    """The packed result of a call, as of a block; nothing if there is no contract at that address."""
+    """Return the ABI-encoded result of a call at `height`, or empty bytes if `to` is no
+    contract.
+    """
     called = call_of(assets, written)
     if called is None:
         return b""
@@ -98,7 +108,7 @@ def answer_call(
 
 
 def fixed_answer(assets: Assets, code: str, call: Call) -> bytes:
-    """What an asset is called, and its decimal places: neither ever changes."""
+    """Return the ABI-encoded result of `name`, `symbol` or `decimals`, which never change."""
     if call.function is Function.DECIMALS:
         return erc20.number(assets.exponents[code])
     return erc20.text(code)

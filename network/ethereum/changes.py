@@ -1,7 +1,8 @@
-"""Filters and subscriptions: what is new behind a block, and filters whose id holds their question.
+"""Ethereum filters and subscriptions, which report new blocks and logs.
 
-A client that comes back after its server was started again is understood without anything having been stored: the id says what was asked,
-and from which block on. What such a filter had told before then comes once more. A hash and a logIndex name an event for ever.
+A filter id encodes the query and its starting block, so filters survive a server restart without
+stored state. After a restart, a filter repeats the results that it had already delivered. Clients
+can deduplicate events by transaction hash and logIndex, which never change.
 """
 
 from collections import OrderedDict
@@ -19,41 +20,43 @@ from tallystick.network.ethereum.places import logs_from
 from tallystick.network.ethereum.reads import Reads
 
 Kind = Literal["logs", "blocks", "newHeads"]
-"""Events, hashes of blocks, or their headers."""
+"""What a filter reports: logs, block hashes or block headers."""
 
 FILTERS_MAX: Final = 10_000
-"""Whose position is remembered; an older one begins anew where it was made."""
+"""The maximum number of filter cursors kept. An evicted filter restarts from its first block."""
 BLOCKS_MAX: Final = 1_000
-"""New blocks in one answer; the rest comes with the next."""
+"""The maximum number of new blocks per response. The rest follow in the next response."""
 ID_BYTES_MAX: Final = 4_096
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What somebody wants to hear of."""
+    """The query of a filter or subscription."""
 
     kind: Kind
     filter: dict[str, Any] = {}
-    """As for `eth_getLogs`."""
+    """The log filter, in the format of `eth_getLogs`."""
 
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """What is new, and up to which block that is all."""
+    """A batch of filter results and the height up to which it is complete."""
 
     height: int
     found: list[Any]
 
 
 def question_from(written: object) -> Question:
-    """A question that a client has sent. `RpcError` if it is none."""
+    """Parse a client's filter query, or raise `RpcError` if it is invalid."""
     try:
         return msgspec.convert(written, Question)
     except msgspec.ValidationError:
-        raise bad_params("A question is a kind, logs or blocks, and a filter.") from None
+        raise bad_params(
+            "The query must consist of a kind (logs or blocks) and a filter."
+        ) from None
 
 
 def news(reads: Reads, assets: Assets, question: Question, after: int) -> News:
-    """Logs or hashes of the blocks above `after`, as many as one answer takes."""
+    """Return the logs or blocks after height `after`, up to the limit of one response."""
     if after >= reads.height:
         return News(after, [])
     if question.kind != "logs":
@@ -77,11 +80,15 @@ def news(reads: Reads, assets: Assets, question: Question, after: int) -> News:
 
 
 def begin_of(reads: Reads, assets: Assets, question: Question) -> int:
-    """The block behind which a new filter begins: what is new, unless the filter names an earlier block."""
+    """Return the height after which a new filter starts: the latest, unless `fromBlock` is
+    earlier.
+    """
     if question.kind != "logs":
         return reads.height
     if question.filter.get("blockHash") is not None:
-        raise bad_params("A filter goes on for ever, so it takes no blockHash.")
+        raise bad_params(
+            "A filter for new logs does not accept blockHash. Use eth_getLogs instead."
+        )
     wanted = logs_from(reads, assets, question.filter)
     named = question.filter.get("fromBlock")
     return reads.height if named in _NOW else min(wanted.first - 1, reads.height)
@@ -97,22 +104,24 @@ class _Id(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
 
 class Filters:
-    """Filters by id, with how far each has been told."""
+    """The installed filters and their cursors, by filter id."""
 
     def __init__(self) -> None:
         self._told: OrderedDict[str, int | None] = OrderedDict()
 
     def add(self, question: Question, after: int, mark: bytes) -> str:
-        """The id of a new filter. `mark`: random bytes, so that two clients who ask the same have each their own."""
+        """Return the id for a new filter. `mark` is random, so identical queries get distinct
+        ids.
+        """
         content = msgspec.msgpack.encode(_Id(mark, after, question))
         if len(content) > ID_BYTES_MAX:
-            raise RpcError(
-                TOO_MUCH, "This filter names too many addresses: ask eth_getLogs instead."
-            )
+            raise RpcError(TOO_MUCH, "The filter has too many addresses. Use eth_getLogs instead.")
         return "0x" + content.hex()
 
     def find(self, id_: object) -> tuple[Question, int]:
-        """The question of a filter, and the block behind which it goes on. `RpcError` if there is no such filter."""
+        """Return a filter's query and cursor height, or raise `RpcError` if the filter is
+        unknown.
+        """
         known = _read(id_)
         told = self._told.get(cast("str", id_), known.after)
         if told is None:
@@ -120,11 +129,11 @@ class Filters:
         return known.question, told
 
     def tell(self, id_: str, height: int) -> None:
-        """It has been told everything up to this block."""
+        """Record that a filter's results were delivered up to `height`."""
         self._keep(id_, height)
 
     def end(self, id_: object) -> bool:
-        """End a filter; False if there is none."""
+        """Uninstall a filter, and return whether it existed."""
         try:
             self.find(id_)
         except RpcError:
@@ -153,10 +162,10 @@ def _unknown() -> RpcError:
 
 
 class FilterMethods:
-    """The methods about filters."""
+    """The JSON-RPC methods that create, poll and uninstall filters."""
 
     def __init__(self, assets: Assets, mark: Callable[[], bytes]) -> None:
-        """`mark`: new random bytes at each call."""
+        """Create the method table. `mark` must return new random bytes on each call."""
         self._assets = assets
         self._mark = mark
         self._filters = Filters()
@@ -184,7 +193,9 @@ class FilterMethods:
         return found.found
 
     def _logs(self, reads: Reads, params: Sequence[Any]) -> list[Any]:
-        """All since the filter began, told before or not."""
+        """Return all of a filter's logs since its first block, including those already
+        delivered.
+        """
         id_ = _first(params)
         question, _ = self._filters.find(id_)
         wanted = logs_from(reads, self._assets, question.filter)
@@ -193,11 +204,11 @@ class FilterMethods:
 
 
 def filter_from(written: object) -> dict[str, Any]:
-    """The filter of `eth_newFilter` or `eth_subscribe`; none given is every log."""
+    """Parse the filter of `eth_newFilter` or `eth_subscribe`. A missing filter matches all logs."""
     if written is None:
         return {}
     if not isinstance(written, Mapping):
-        raise bad_params("A filter is an object with fromBlock, address and topics.")
+        raise bad_params("The filter must be an object with fromBlock, address and topics.")
     return dict(written)
 
 

@@ -1,6 +1,7 @@
-"""Blocks, transactions, receipts and logs as Ethereum's JSON has them, with every field that libraries insist on.
+"""Formats blocks, transactions, receipts and logs as Ethereum JSON, with all required fields.
 
-There is no gas to pay for and no bloom filter: prices are 0, `gasUsed` is 0, and a bloom of ones never rules a log out.
+The ledger has no gas and no bloom filters. Prices and `gasUsed` are 0, and the bloom has all bits
+set so that it never excludes a log.
 """
 
 from collections.abc import Sequence
@@ -13,21 +14,24 @@ from tallystick.network.ethereum.reads import Block, ShownPayment
 Document = dict[str, Any]
 
 GAS: Final = 21_000
-"""What every estimate says: the least that libraries take for a transaction."""
+"""The gas estimate for every transaction: the minimum that Ethereum libraries accept."""
 GAS_LIMIT: Final = 30_000_000
 NOBODY: Final = bytes(20)
 _BLOOM: Final = data(b"\xff" * 256)
 _ZERO: Final = quantity(0)
 _ZERO_HASH: Final = data(bytes(32))
 _NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
-"""keccak256 of an empty list, as every block without uncles has it."""
+"""The Keccak-256 of an empty list, as in every Ethereum block without uncles."""
 _NOTHING: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
-"""The root of a tree without leaves. By it clients tell that a block has no transactions, and go-ethereum's refuses one that has, or has none under
-another root."""
+"""The root of an empty Ethereum trie.
+
+Clients use it to detect empty blocks, and go-ethereum requires it exactly when a block has no
+transactions.
+"""
 
 
 def block_document(block: Block, transactions: Sequence[object]) -> Document:
-    """A block. `transactions`: hashes or whole documents."""
+    """Return a block as Ethereum JSON. `transactions` holds hashes or full transaction objects."""
     root = _ZERO_HASH if transactions else _NOTHING
     return {
         "number": quantity(block.height),
@@ -55,8 +59,11 @@ def block_document(block: Block, transactions: Sequence[object]) -> Document:
 
 
 def header_document(block: Block) -> Document:
-    """A block as subscriptions tell it. Its payments were not looked up, so its roots never say that there are none: whoever skips empty blocks
-    would miss them."""
+    """Return a block header as Ethereum JSON, for subscriptions.
+
+    The block's payments are not looked up, so the roots never indicate an empty block. Otherwise
+    clients that skip empty blocks would miss payments.
+    """
     document = block_document(block, ())
     return {
         name: value
@@ -68,7 +75,10 @@ def header_document(block: Block) -> Document:
 def transaction_document(
     payment: ShownPayment, assets: Assets, *, pending: bool = False
 ) -> Document:
-    """A payment as a call of its asset's contract. `pending`: it has no block yet."""
+    """Return a payment as an Ethereum transaction that calls its asset's contract.
+
+    If `pending` is True, the block fields are null.
+    """
     return {
         "hash": data(payment.digest),
         "blockHash": None if pending else data(payment.link),
@@ -90,7 +100,9 @@ def transaction_document(
 
 
 def receipt_document(payment: ShownPayment, assets: Assets) -> Document:
-    """Status 1 with one log if the money moved, else status 0 without any."""
+    """Return a payment's Ethereum receipt: status 1 with one log if it settled, otherwise status
+    0.
+    """
     return {
         "transactionHash": data(payment.digest),
         "transactionIndex": quantity(payment.index),
@@ -110,7 +122,9 @@ def receipt_document(payment: ShownPayment, assets: Assets) -> Document:
 
 
 def log_document(payment: ShownPayment, assets: Assets) -> Document:
-    """The event `Transfer`. A payment has one log, so its place in the block is the log's."""
+    """Return a payment's ERC-20 `Transfer` log. Its logIndex is the payment's index in the
+    block.
+    """
     payer = NOBODY if payment.issued else payment.payer
     return {
         "address": address(assets.contract(payment.asset)),

@@ -1,7 +1,7 @@
-"""The one contract that every asset has, ERC-20 (EIP-20): its functions and its event, and their bytes as Solidity packs them.
+"""The ERC-20 (EIP-20) interface of assets: functions, the `Transfer` event and ABI encoding.
 
-Decided here: an asset's address. It follows from the genesis document and the code, so everybody computes the same.
-Not here: what a function answers (`calls`).
+A contract address is derived from the genesis hash and the asset code, so every client computes the
+same one. The functions are implemented in `tallystick.network.ethereum.calls`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,34 +21,42 @@ _WORD: Final = 32
 
 @lru_cache(maxsize=1_024)
 def contract_of(genesis_hash_: bytes, code: str) -> bytes:
-    """The address of an asset's contract: the last 20 bytes of keccak256("tallystick/asset" ‖ genesis hash ‖ code)."""
+    """Return an asset's contract address.
+
+    It is the last 20 bytes of keccak256("tallystick/asset" ‖ genesis hash ‖ code).
+    """
     return keccak(_ASSET + genesis_hash_ + code.encode())[-20:]
 
 
 class Assets:
-    """The assets of a network as contracts, and its chain id. All of it follows from the genesis document, but which assets were added since."""
+    """A network's chain id and the mapping between its assets and their contract addresses.
+
+    It is built from the genesis document. Register assets that were added later with `learn`.
+    """
 
     def __init__(self, genesis: Genesis) -> None:
         self._genesis_hash = genesis_hash(genesis)
         self.chain = chain_of(self._genesis_hash)
         self.exponents: Mapping[str, int] = {each.code: each.exponent for each in genesis.assets}
         self.codes: Mapping[bytes, str] = {self.contract(code): code for code in self.exponents}
-        """By the contract's address, in the order of the document, then as they were learned."""
+        """The asset code for each contract address, in genesis order and then in registration
+        order.
+        """
 
     def learn(self, codes: Iterable[str]) -> None:
-        """Get to know assets that were added since genesis. Those that are known already are passed over."""
+        """Register assets that were added after genesis. Known assets are ignored."""
         added = {code: decimals_of(code) for code in codes if code not in self.exponents}
         if added:
             self.exponents = {**self.exponents, **added}
             self.codes = {self.contract(code): code for code in self.exponents}
 
     def contract(self, code: str) -> bytes:
-        """The contract's address, also of a code that only somebody's mistake names."""
+        """Return the contract address for an asset code, whether or not the asset exists."""
         return contract_of(self._genesis_hash, code)
 
 
 class Function(Enum):
-    """What can be called: (name, arguments, result, whether it only reads)."""
+    """The ERC-20 functions, each as (name, arguments, result type, whether it is read-only)."""
 
     NAME = ("name", (), "string", True)
     SYMBOL = ("symbol", (), "string", True)
@@ -72,19 +80,19 @@ class Function(Enum):
 
     @property
     def selector(self) -> bytes:
-        """The first 4 bytes of a call."""
+        """The 4-byte function selector."""
         types = ",".join(kind for _, kind in self.arguments)
         return keccak(f"{self.value[0]}({types})".encode())[:4]
 
 
 _BY_SELECTOR: Final = {function.selector: function for function in Function}
 TRANSFER: Final = keccak(b"Transfer(address,address,uint256)")
-"""The first topic of each log."""
+"""The signature hash of the `Transfer` event, which is the first topic of every log."""
 _ERROR: Final = keccak(b"Error(string)")[:4]
 
 
 def interface() -> list[dict[str, Any]]:
-    """The interface as compilers write it, for `w3.eth.contract(abi=…)`: what works here, without allowances."""
+    """Return the ERC-20 ABI without the unsupported allowance functions, for `w3.eth.contract`."""
     offered = [each for each in Function if each not in _ALLOWANCES]
     functions = [
         {
@@ -112,7 +120,7 @@ _ALLOWANCES: Final = (Function.ALLOWANCE, Function.APPROVE, Function.TRANSFER_FR
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A function with its arguments: 20 bytes for an address, integers for the others."""
+    """A decoded ERC-20 call, with its 20-byte address arguments and its integer argument."""
 
     function: Function
     addresses: tuple[bytes, ...]
@@ -120,51 +128,51 @@ class Call:
 
 
 def call_from(content: bytes) -> Call:
-    """The call that a client has packed. `RpcError` for anything but a function of this contract."""
+    """Decode ABI call data, or raise `RpcError` if it is not a valid ERC-20 call."""
     function = _BY_SELECTOR.get(content[:4])
     if function is None:
-        raise reverted("An asset's contract is an ERC-20 and has no such function.")
+        raise reverted("Unknown function. Asset contracts support only ERC-20 functions.")
     words = [content[at : at + _WORD] for at in range(4, len(content), _WORD)]
     kinds = [kind for _, kind in function.arguments]
     if len(content) < 4 + _WORD * len(kinds):
-        raise bad_params(f"{function.value[0]} takes {len(kinds)} arguments of 32 bytes.")
+        raise bad_params(f"{function.value[0]} requires {len(kinds)} arguments of 32 bytes each.")
     addresses, value = [], 0
     for kind, word in zip(kinds, words, strict=False):
         if kind != "address":
             value = int.from_bytes(word)
         elif any(word[:12]):
-            raise bad_params(f"An address that is given to {function.value[0]} is too long.")
+            raise bad_params(f"An address argument of {function.value[0]} is longer than 20 bytes.")
         else:
             addresses.append(word[12:])
     return Call(function, tuple(addresses), value)
 
 
 def transfer_call(payee: bytes, amount_minor: int) -> bytes:
-    """The bytes of `transfer(payee, amount)`."""
+    """Return the ABI call data for `transfer(payee, amount)`."""
     return Function.TRANSFER.selector + padded(payee) + number(amount_minor)
 
 
 def number(value: int) -> bytes:
-    """An integer or a truth value, packed."""
+    """ABI-encode an integer or a boolean."""
     return int(value).to_bytes(_WORD)
 
 
 def padded(address: bytes) -> bytes:
-    """An address, packed; also as a log's topic."""
+    """Left-pad an address to 32 bytes, for use as an ABI argument or a log topic."""
     return bytes(_WORD - len(address)) + address
 
 
 def text(value: str) -> bytes:
-    """A text as the only result."""
+    """ABI-encode a string as a function's only return value."""
     encoded = value.encode()
     return number(_WORD) + number(len(encoded)) + encoded + bytes(-len(encoded) % _WORD)
 
 
 def revert_data(sentence: str) -> str:
-    """`Error(string)`, out of which libraries read why a contract refuses."""
+    """Encode a revert reason as `Error(string)` in hex, which Ethereum libraries can decode."""
     return "0x" + (_ERROR + text(sentence)).hex()
 
 
 def reverted(sentence: str) -> RpcError:
-    """The error of a call that the ledger would reject."""
+    """Return the "execution reverted" error for a call that the ledger would reject."""
     return RpcError(REVERTED, f"execution reverted: {sentence}", revert_data(sentence))

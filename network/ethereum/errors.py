@@ -1,4 +1,4 @@
-"""Errors of JSON-RPC: a number that Ethereum's libraries know (EIP-1474, EIP-1193), and a sentence for people."""
+"""JSON-RPC errors, with the codes that Ethereum libraries expect (EIP-1474, EIP-1193)."""
 
 from typing import Final
 
@@ -9,14 +9,14 @@ BAD_PARAMS: Final = -32602
 INTERNAL: Final = -32603
 REFUSED: Final = -32000
 UNAVAILABLE: Final = -32002
-"""Ask again in a moment."""
+"""A temporary failure. The client should retry shortly."""
 TOO_MUCH: Final = -32005
 REVERTED: Final = 3
-"""What a contract would refuse. Libraries read the reason out of `data`."""
+"""A reverted call. Libraries decode the reason from the error's `data`."""
 
 
 class RpcError(Exception):
-    """What a caller gets in the place of a result."""
+    """A JSON-RPC error that is returned to the client instead of a result."""
 
     def __init__(self, code: int, sentence: str, data: str | None = None) -> None:
         super().__init__(sentence)
@@ -25,11 +25,11 @@ class RpcError(Exception):
         self.data = data
 
     def document(self) -> dict[str, object]:
-        """The member `error` of the answer."""
+        """Return the `error` object of the JSON-RPC response."""
         found: dict[str, object] = {"code": self.code, "message": self.sentence}
         return found if self.data is None else found | {"data": self.data}
 
 
 def bad_params(sentence: str) -> RpcError:
-    """For a parameter that does not say what it should."""
+    """Return an "invalid params" error with the given message."""
     return RpcError(BAD_PARAMS, sentence)

@@ -1,4 +1,4 @@
-"""Numbers and bytes as Ethereum's JSON writes them (EIP-1474): `0x1a` and `0x001a`."""
+"""Hex encoding of quantities (`0x1a`) and byte strings (`0x001a`) for Ethereum JSON (EIP-1474)."""
 
 from typing import Final
 
@@ -9,38 +9,44 @@ _DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
 
 def data(content: bytes) -> str:
-    """Bytes, two digits each."""
+    """Encode bytes as 0x-prefixed hex with two digits per byte."""
     return "0x" + content.hex()
 
 
 def quantity(number: int) -> str:
-    """A number without leading zeros."""
+    """Encode a number as 0x-prefixed hex without leading zeros."""
     return hex(number)
 
 
 def data_from(written: object, name: str, size: int | None = None) -> bytes:
-    """The bytes that a caller wrote, of `size` if that is given. `RpcError` names the parameter."""
+    """Parse a hex parameter into bytes, optionally requiring exactly `size` bytes.
+
+    Raises `RpcError` with the parameter's `name` if it is invalid.
+    """
     digits = written.removeprefix("0x") if isinstance(written, str) else None
     if digits is None or len(digits) % 2 or not _DIGITS.issuperset(digits):
-        raise bad_params(f"{name} is bytes in hex, such as 0x1a2b.")
+        raise bad_params(f"{name} must be hex-encoded bytes, such as 0x1a2b.")
     found = bytes.fromhex(digits)
     if size is not None and len(found) != size:
-        raise bad_params(f"{name} has {len(found)} bytes, not {size}.")
+        raise bad_params(f"{name} has {len(found)} bytes, but must have {size}.")
     return found
 
 
 def quantity_from(written: object, name: str) -> int:
-    """The number that a caller wrote: `0x1a`, or a bare JSON number as some do. `RpcError` names the parameter."""
+    """Parse a numeric parameter, given as hex (`0x1a`) or as a JSON number.
+
+    Raises `RpcError` with the parameter's `name` if it is invalid.
+    """
     if isinstance(written, int) and not isinstance(written, bool) and 0 <= written < 2**256:
         return written
     digits = written.removeprefix("0x") if isinstance(written, str) else ""
     if digits == written or not 1 <= len(digits) <= 64 or not _DIGITS.issuperset(digits):
-        raise bad_params(f"{name} is a number in hex, such as 0x1a.")
+        raise bad_params(f"{name} must be a hex number, such as 0x1a.")
     return int(digits, 16)
 
 
 def address(account: bytes) -> str:
-    """20 bytes with the capitals that make typing errors visible (EIP-55)."""
+    """Format a 20-byte address with the EIP-55 mixed-case checksum."""
     digits = account.hex()
     marks = keccak(digits.encode()).hex()
     return "0x" + "".join(

@@ -1,7 +1,8 @@
-"""Every method that is offered, and what the others are answered.
+"""The supported Ethereum JSON-RPC methods and their dispatch.
 
-`Methods.at_once` answers what follows from the genesis document, without a look at the ledger: two of the three requests that web3.py
-makes for a read. `Methods.answer` does the rest, on one view of the ledger.
+`Methods.at_once` handles requests that depend only on the genesis document, which covers two of the
+three requests that web3.py makes per read. `Methods.answer` handles the rest from one consistent
+ledger snapshot.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -34,16 +35,21 @@ from tallystick.network.proofs.payment_proofs import AT_ONCE_MAX
 Params: TypeAlias = Sequence[Any]
 
 NOT_AT_ONCE: Final = object()
-"""`Methods.at_once` cannot tell: ask the ledger."""
+"""The sentinel that `Methods.at_once` returns when a request needs the ledger."""
 FEES_MAX: Final = 1_024
-"""Blocks in one `eth_feeHistory`, as elsewhere."""
+"""The maximum number of blocks in one `eth_feeHistory` response, as on other Ethereum nodes."""
 
 COUNT_BITS: Final = 11
-"""Random ones in a transaction count: together with the milliseconds less than 2**53, which JavaScript reads exactly, until 2109."""
+"""The number of random low bits in a transaction count.
+
+Combined with the time in milliseconds, the count stays below 2**53, and so exact in JavaScript,
+until 2109.
+"""
 
 NO_SENDING: Final = (
-    "Raw Ethereum transactions are not taken here: a payment is signed as typed data (EIP-712). Pay with web3.py and"
-    " tallystick.web3.Provider, or sign on the page `pay` of the network's books."
+    "Raw Ethereum transactions are not accepted, because payments are signed as EIP-712 typed "
+    "data. Use web3.py with tallystick.web3.Provider, or sign on the `pay` page of the books "
+    "service."
 )
 _SENDING: Final = frozenset(
     {
@@ -58,10 +64,14 @@ _FIXED_FUNCTIONS: Final = (Function.NAME, Function.SYMBOL, Function.DECIMALS)
 
 
 class Methods:
-    """The methods of one network. `assets` may learn of more while they are in use."""
+    """The JSON-RPC method dispatcher for one network. New assets can be registered while it
+    runs.
+    """
 
     def __init__(self, assets: Assets, version: str, mark: Callable[[], bytes]) -> None:
-        """`mark`: new random bytes at each call, for the ids of filters and the numbers of payments."""
+        """Create the method tables. `mark` must return new random bytes, for filter ids and
+        nonces.
+        """
         self._assets = assets
         self._mark = mark
         self._fixed: Mapping[str, object] = {
@@ -97,17 +107,19 @@ class Methods:
             "tallystick_proofs": _proofs,
             **changes.FilterMethods(assets, mark).table,
         }
-        """What needs a look at the ledger, by name."""
+        """The handlers that read the ledger, by method name."""
 
     def at_once(self, method: str, params: Params) -> object:
-        """The result, if it never changes; else `NOT_AT_ONCE`."""
+        """Return the result of a request that does not need the ledger, or `NOT_AT_ONCE` if it
+        does.
+        """
         found = self._fixed.get(method, NOT_AT_ONCE)
         if found is NOT_AT_ONCE and method == "eth_call" and params:
             return self._fixed_call(params[0])
         return found
 
     def answer(self, reads: Reads, method: str, params: Params) -> object:
-        """The result, or `RpcError`."""
+        """Execute a JSON-RPC method and return its result, or raise `RpcError`."""
         found = self.at_once(method, params)
         if found is not NOT_AT_ONCE:
             return found
@@ -117,9 +129,9 @@ class Methods:
         raise not_offered(method)
 
     def _fixed_call(self, written: object) -> object:
-        """Name, symbol and decimals of an asset."""
+        """Handle an `eth_call` for an asset's name, symbol or decimals, or return `NOT_AT_ONCE`."""
         called = calls.call_of(self._assets, written)
-        if called is None:  # perhaps an asset that was added just now
+        if called is None:  # the asset may have been added recently
             return NOT_AT_ONCE
         if called[1].function not in _FIXED_FUNCTIONS:
             return NOT_AT_ONCE
@@ -132,26 +144,31 @@ class Methods:
     def _estimate(self, reads: Reads, params: Params) -> str:
         written = _at(params, 0)
         if not isinstance(written, Mapping):
-            raise bad_params("A transaction is an object with to and data.")
+            raise bad_params("The transaction must be an object with to and data.")
         calls.check_order(reads, calls.order_of(self._assets, written))
         return quantity(GAS)
 
     def _coins(self, reads: Reads, params: Params) -> str:
-        """There is no native currency."""
+        """Handle `eth_getBalance`. The result is always 0, because there is no native currency."""
         data_from(_at(params, 0), "The address", 20)
         height_from(reads, _at(params, 1))
         return quantity(0)
 
     def _count(self, reads: Reads, params: Params) -> str:
-        """Payments have no order that their payer chooses. The time of the block grows as a nonce does; the random bits behind it keep apart who
-        asks while it stands still."""
+        """Handle `eth_getTransactionCount` by returning a pseudo-nonce.
+
+        Payments have no sequence numbers. The block time increases like a nonce, and the random low
+        bits distinguish callers within the same block.
+        """
         data_from(_at(params, 0), "The address", 20)
         block = reads.block(height_from(reads, _at(params, 1)))
         drawn = int.from_bytes(self._mark()) % (1 << COUNT_BITS)
         return quantity(0 if block is None else (block.time_ms << COUNT_BITS) + drawn)
 
     def _code(self, reads: Reads, params: Params) -> str:
-        """Something for an asset's contract, so that libraries believe in it: the opcode INVALID."""
+        """Handle `eth_getCode`. Assets return the INVALID opcode, so libraries see a deployed
+        contract.
+        """
         height_from(reads, _at(params, 1))
         return (
             "0xfe" if data_from(_at(params, 0), "The address", 20) in self._assets.codes else "0x"
@@ -192,47 +209,61 @@ class Methods:
         return [log_document(each, self._assets) for each in reads.transfers(wanted)]
 
     def _changes(self, reads: Reads, params: Params) -> object:
-        """For whoever keeps a filter's position himself: [question, height] → what is new behind that block, and up to which."""
+        """Handle `tallystick_changes`, for clients that keep their own cursor.
+
+        Takes [query, height] and returns the results after that height, with the new cursor.
+        """
         question = changes.question_from(_at(params, 0))
         news = changes.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
         return {"height": quantity(news.height), "found": news.found}
 
 
 def not_offered(method: str) -> RpcError:
-    """Return the error for a method that there is not."""
+    """Return the error for an unsupported JSON-RPC method."""
     if method in _SENDING:
         return RpcError(REFUSED, NO_SENDING)
-    return RpcError(NO_METHOD, f"The method {method[:64]} is not offered here.")
+    return RpcError(NO_METHOD, f"The method {method[:64]} is not supported.")
 
 
 def _opened(reads: Reads, params: Params) -> object:
-    """Where an account was opened: [account] → a place such as 48210-17, or null."""
+    """Handle `tallystick_opened`: return the position at which an account was opened, or null.
+
+    Takes [account]. A position has the form 48210-17.
+    """
     place = reads.opened(data_from(_at(params, 0), "The account", 20))
     return None if place is None else f"{place[0]}-{place[1]}"
 
 
 def _proofs(reads: Reads, params: Params) -> str:
-    """What proves payments and blocks: [[[height, index], …], [height, …]] → `network.proofs.payment_proofs`."""
+    """Handle `tallystick_proofs`: return encoded `PaymentProofs` for payments and blocks.
+
+    Takes [[[height, index], …], [height, …]].
+    """
     try:
         places = msgspec.convert(_at(params, 0), list[tuple[int, int]])
         heights = msgspec.convert(_at(params, 1) or [], list[int])
     except msgspec.ValidationError:
         raise bad_params(
-            "Proofs are asked for by [height, index] of payments, and heights."
+            "The parameters must be a list of [height, index] payment positions and a list of "
+            "block heights."
         ) from None
     if max(len(places), len(heights)) > AT_ONCE_MAX:
-        raise RpcError(TOO_MUCH, f"One answer proves up to {AT_ONCE_MAX} payments.")
+        raise RpcError(TOO_MUCH, f"A request can ask for proofs of at most {AT_ONCE_MAX} payments.")
     return data(reads.proofs(places, heights))
 
 
 def _payee(reads: Reads, params: Params) -> object:
-    """Who is paid at an address: [address] → his account, and its own address."""
+    """Handle `tallystick_payee`: resolve [address] to the payee's account and permanent address."""
     holder = payee_at(reads, data_from(_at(params, 0), "The address", 20))
     return {"account": data(holder.account), "address": address(holder.address)}
 
 
 def _payer(reads: Reads, params: Params) -> object:
-    """From which account a key pays: [address of the key, account or none] → the account, and its own address."""
+    """Handle `tallystick_payer`: return the account that a key pays from, and its permanent
+    address.
+
+    Takes [address of the key, account or null].
+    """
     wanted = _at(params, 1)
     if wanted is None:
         holder = payer_of(reads, data_from(_at(params, 0), "The address", 20))
@@ -240,13 +271,13 @@ def _payer(reads: Reads, params: Params) -> object:
         account = data_from(wanted, "The account", 20)
         found = reads.holder_at(account)
         if found is None:
-            raise RpcError(REFUSED, f"There is no account {account.hex()}.")
+            raise RpcError(REFUSED, f"Account {account.hex()} does not exist.")
         holder = found
     return {"account": data(holder.account), "address": address(holder.address)}
 
 
 def _fees(reads: Reads, params: Params) -> object:
-    """Nothing costs anything, in any block."""
+    """Handle `eth_feeHistory`. All fees are zero."""
     blocks, newest = quantity_from(_at(params, 0), "blockCount"), height_from(reads, _at(params, 1))
     blocks = min(blocks, newest + 1, FEES_MAX)
     shares = _at(params, 2) or []

@@ -1,4 +1,4 @@
-"""Which block a caller means, and which logs: the parameters that many methods share (execution-apis, `eth_getLogs`)."""
+"""Parses the block and log filter parameters of Ethereum JSON-RPC methods (execution-apis)."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -9,14 +9,16 @@ from tallystick.network.ethereum.hexes import data_from, quantity_from
 from tallystick.network.ethereum.reads import Reads, Wanted
 
 NEWEST: Final = ("latest", "pending", "safe", "finalized")
-"""A block that is there is final, and none waits."""
+"""The block tags that mean the latest block. Every block is final, and none is pending."""
 ALTERNATIVES_MAX: Final = 1_000
-"""Addresses or topics in one place of a filter."""
+"""The maximum number of addresses or topics in one position of a filter."""
 _FILTER: Final = frozenset({"fromBlock", "toBlock", "address", "topics", "blockHash"})
 
 
 def height_from(reads: Reads, written: object) -> int:
-    """The height that a block parameter names. `RpcError` if there is no such block."""
+    """Resolve a block number, tag or hash to a height. Raises `RpcError` if there is no such
+    block.
+    """
     if written is None or written in NEWEST:
         return reads.height
     if written == "earliest":
@@ -29,7 +31,9 @@ def height_from(reads: Reads, written: object) -> int:
         return _height_of(reads, data_from(written, "the block", 32))
     height = quantity_from(written, "The block")
     if height > reads.height:
-        raise RpcError(REFUSED, f"Block {height} is not there yet: the newest is {reads.height}.")
+        raise RpcError(
+            REFUSED, f"Block {height} does not exist yet. The latest block is {reads.height}."
+        )
     return height
 
 
@@ -41,11 +45,13 @@ def _height_of(reads: Reads, link: bytes) -> int:
 
 
 def logs_from(reads: Reads, assets: Assets, written: object) -> Wanted:
-    """The logs that a filter means. `RpcError` says what is wrong with it."""
+    """Parse an `eth_getLogs` filter, or raise `RpcError` if it is invalid."""
     if not isinstance(written, Mapping):
-        raise bad_params("A filter is an object with fromBlock, toBlock, address and topics.")
+        raise bad_params(
+            "The filter must be an object with fromBlock, toBlock, address and topics."
+        )
     if unknown := sorted(set(map(str, written)) - _FILTER):
-        raise bad_params(f"A filter has no {unknown[0]!r}.")
+        raise bad_params(f"Unknown filter field {unknown[0]!r}.")
     if written.get("blockHash") is not None:
         first = last = height_from(reads, {"blockHash": written["blockHash"]})
     else:
@@ -55,7 +61,7 @@ def logs_from(reads: Reads, assets: Assets, written: object) -> Wanted:
 
 
 def _bound(reads: Reads, written: object) -> int:
-    """As `height_from`, but a range may begin or end where no block is yet."""
+    """Resolve one end of a block range. Unlike `height_from`, this allows future heights."""
     number = isinstance(written, int) or (
         isinstance(written, str) and written[:2] == "0x" and len(written) < 66
     )
@@ -65,11 +71,11 @@ def _bound(reads: Reads, written: object) -> int:
 def _matching(
     codes: Mapping[bytes, str], written: Mapping[Any, Any]
 ) -> tuple[frozenset[str] | None, frozenset[bytes] | None, frozenset[bytes] | None]:
-    """Assets, payers and payees; None is any."""
+    """Return the assets, payers and payees that a filter selects. None matches any value."""
     addresses = _any_of(written.get("address"), "address", 20)
     topics = written.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:
-        raise bad_params("topics is a list of at most four.")
+        raise bad_params("topics must be a list of at most four entries.")
     kind, payers, payees, more = (
         _any_of(topic, "topic", 32) for topic in (*topics, None, None, None, None)[:4]
     )
@@ -77,7 +83,7 @@ def _matching(
     if addresses is not None:
         chosen = frozenset(codes[each] for each in addresses if each in codes)
     if (kind is not None and TRANSFER not in kind) or more is not None:
-        chosen = frozenset()  # Transfer is the only event, and has two topics beside its own
+        chosen = frozenset()  # Transfer is the only event, and it has two indexed arguments
     return chosen, _accounts(payers), _accounts(payees)
 
 
@@ -86,7 +92,7 @@ def _any_of(written: object, name: str, size: int) -> frozenset[bytes] | None:
         return None
     several = written if isinstance(written, list | tuple) else [written]
     if len(several) > ALTERNATIVES_MAX:
-        raise RpcError(TOO_MUCH, f"A filter takes up to {ALTERNATIVES_MAX} of one {name}.")
+        raise RpcError(TOO_MUCH, f"A filter accepts at most {ALTERNATIVES_MAX} values per {name}.")
     if None in several:
         return None
     return frozenset(data_from(each, f"A filter's {name}", size) for each in several)

@@ -1,4 +1,7 @@
-"""What the translation asks of the ledger: plain values, and the port that gives them. Whoever implements it decides who sees what."""
+"""The interface through which the Ethereum JSON-RPC layer reads the ledger.
+
+The implementation is responsible for access control.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -8,30 +11,32 @@ from tallystick.network.ethereum.addresses import Directory, Holder
 from tallystick.network.wire.reasons import RejectReason
 
 LOGS_MAX = 10_000
-"""Logs in one answer."""
+"""The maximum number of logs in one response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A certified block."""
+    """The hash, parent hash and timestamp of a final block."""
 
     height: int
     link: bytes
-    """Ethereum's block hash."""
+    """The block hash, which is also used as the Ethereum block hash."""
     parent_link: bytes
     time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class ShownPayment:
-    """A transfer or an issue that was ordered, whatever its outcome. `payer` and `payee` are addresses."""
+    """An ordered transfer or issuance with any outcome. `payer` and `payee` are Ethereum
+    addresses.
+    """
 
     digest: bytes
-    """Ethereum's transaction hash."""
+    """The transaction digest, which is used as the Ethereum transaction hash."""
     height: int
     index: int
     link: bytes
-    """Of its block."""
+    """The hash of the block that contains the payment."""
     time_ms: int
     payer: bytes
     payee: bytes
@@ -39,67 +44,82 @@ class ShownPayment:
     amount_minor: int
     settled: bool
     issued: bool = False
-    """The issuer created the money: it comes from the zero address."""
+    """True for an issuance, which appears as a transfer from the zero address."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which logs: of blocks `first` … `last`. An empty set leaves nothing, None everything."""
+    """A query for the logs in blocks `first` to `last`. None matches anything, an empty set
+    nothing.
+    """
 
     first: int
     last: int
     assets: frozenset[str] | None = None
     payers: frozenset[bytes] | None = None
-    """Addresses; the zero address stands for issues."""
+    """The payers' addresses. The zero address matches issuances."""
     payees: frozenset[bytes] | None = None
 
 
 class Reads(Directory, Protocol):
-    """One consistent view of the ledger."""
+    """A consistent, read-only snapshot of the ledger."""
 
     @property
     def height(self) -> int:
-        """Of the newest block."""
+        """The height of the latest block."""
         ...
 
     def block(self, which: int | bytes) -> Block | None:
-        """By height or by link."""
+        """Return the block with the given height or hash, or None."""
         ...
 
     def payments_in(self, height: int) -> Sequence[ShownPayment]:
-        """A block's payments that the caller may see, in their order."""
+        """Return the payments of a block that the caller may see, in block order."""
         ...
 
     def payment(self, digest: bytes) -> ShownPayment | None:
-        """The payment with this digest, once it has its final outcome."""
+        """Return the payment with this digest, or None if it has no final outcome."""
         ...
 
     def opened(self, account: bytes) -> tuple[int, int] | None:
-        """Height and index of the transaction that opened the account; None if there is none, as for those of the genesis document."""
+        """Return the height and index of the transaction that opened an account.
+
+        Returns None if there is no such transaction, as for accounts created at genesis.
+        """
         ...
 
     def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
-        """The encoded `PaymentProofs` of these payments, without those whose receipts the caller may not see, and of these blocks."""
+        """Return the encoded `PaymentProofs` for these payment positions and block heights.
+
+        Payments whose receipts the caller may not see are omitted.
+        """
         ...
 
     def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
-        """Settled payments, in ledger order. `RpcError(TOO_MUCH)` if there are more than `LOGS_MAX`, or too many to look through."""
+        """Return the settled payments that match a query, in ledger order.
+
+        Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.
+        """
         ...
 
     def reach(self, first: int, last: int) -> int:
-        """Up to which block, at most `last`, `transfers` surely answers from `first` on; at least `first`."""
+        """Return the highest block in `first` to `last` that `transfers` can always cover from
+        `first`.
+        """
         ...
 
     def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
-        """After that block."""
+        """Return an account's balance after block `height`, in minor units."""
         ...
 
     def supply_minor(self, asset: str, height: int) -> int:
-        """All that was issued up to that block."""
+        """Return the total issued up to block `height`, in minor units."""
         ...
 
     def fault(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
     ) -> RejectReason | None:
-        """Why the ledger would reject this payment now, as far as the caller may know."""
+        """Return the reason why the ledger would reject this payment now, if the caller may know
+        it.
+        """
         ...

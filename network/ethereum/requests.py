@@ -1,4 +1,4 @@
-"""JSON-RPC 2.0: one request or a batch in, their answers out (https://www.jsonrpc.org/specification)."""
+"""Parses JSON-RPC 2.0 requests and builds responses (https://www.jsonrpc.org/specification)."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -8,11 +8,11 @@ import msgspec
 from tallystick.network.ethereum.errors import BAD_JSON, BAD_REQUEST, TOO_MUCH, RpcError
 
 BATCH_MAX: Final = 100
-"""Requests in one batch."""
+"""The maximum number of requests in one batch."""
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A call. Unknown members are passed over."""
+    """A JSON-RPC request. Unknown fields are ignored."""
 
     method: str
     params: list[Any] | dict[str, Any] | None = None
@@ -25,12 +25,15 @@ _MANY: Final = msgspec.json.Decoder(list[msgspec.Raw])
 
 
 def requests_from(body: bytes) -> list[Request | RpcError]:
-    """The requests of a batch, each sound or with its error. `RpcError` if the whole cannot be read."""
+    """Parse a JSON-RPC batch into a request or an error per element.
+
+    Raises `RpcError` if the batch as a whole is invalid.
+    """
     raws = _decoded(_MANY, body)
     if not raws:
-        raise RpcError(BAD_REQUEST, "A batch holds at least one request.")
+        raise RpcError(BAD_REQUEST, "A batch must contain at least one request.")
     if len(raws) > BATCH_MAX:
-        raise RpcError(TOO_MUCH, f"A batch holds up to {BATCH_MAX} requests.")
+        raise RpcError(TOO_MUCH, f"A batch must contain at most {BATCH_MAX} requests.")
     found: list[Request | RpcError] = []
     for raw in raws:
         try:
@@ -41,7 +44,7 @@ def requests_from(body: bytes) -> list[Request | RpcError]:
 
 
 def request_from(body: bytes) -> Request:
-    """One request. `RpcError` if it is none."""
+    """Parse a single JSON-RPC request, or raise `RpcError` if it is invalid."""
     found: Request = _decoded(_ONE, body)
     return found
 
@@ -51,14 +54,14 @@ def is_batch(body: bytes) -> bool:
 
 
 def params_of(request: Request) -> Sequence[Any]:
-    """The parameters by position; Ethereum's methods have no named ones."""
+    """Return a request's positional parameters. Ethereum methods do not accept named parameters."""
     if isinstance(request.params, dict):
-        raise RpcError(BAD_REQUEST, "params is a list.")
+        raise RpcError(BAD_REQUEST, "params must be a list.")
     return request.params or ()
 
 
 def answer_to(id_: object, result: object) -> dict[str, Any]:
-    """The document of a good answer, or of an `RpcError`."""
+    """Build the JSON-RPC response for a result or an `RpcError`."""
     if isinstance(result, RpcError):
         return {"jsonrpc": "2.0", "id": id_, "error": result.document()}
     return {"jsonrpc": "2.0", "id": id_, "result": result}
@@ -68,6 +71,6 @@ def _decoded(decoder: "msgspec.json.Decoder[Any]", body: bytes) -> Any:
     try:
         return decoder.decode(body)
     except msgspec.ValidationError as error:
-        raise RpcError(BAD_REQUEST, f"This is no JSON-RPC request: {error}") from None
+        raise RpcError(BAD_REQUEST, f"Invalid JSON-RPC request: {error}") from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise RpcError(BAD_JSON, "The body is not JSON.") from None
+        raise RpcError(BAD_JSON, "The request body is not valid JSON.") from None

@@ -1,1 +1,1 @@
-"""What is proven: Merkle trees, the state map, certificates, receipts and the verifier that stands alone."""
+"""Merkle trees, quorum certificates, receipts and other proofs, with an offline verifier."""

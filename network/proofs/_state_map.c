@@ -1,12 +1,14 @@
-/* The state map's nodes, and the leaves of accounts.
+/* The state map's tree nodes and account leaves.
 
-   An accelerator in the sense of PEP 399: `state_map` does the same in Python where it was not compiled, and tests hold both to the same
-   results. With a million accounts a block changes thousands of buckets that no cache holds, so what costs is memory: a bucket is read
-   once, written once, and freed without being looked for.
+   This is a PEP 399 accelerator. `state_map` has a Python fallback, and tests check that both
+   give the same results. With a million accounts, a block changes thousands of uncached buckets,
+   so memory access dominates. Each bucket is therefore read once, written once and freed without
+   a lookup.
 
-   Nodes are never changed once a layer stands. A layer has new ones on the ways to its keys, and shares all others with what it stands on.
-   So it needs no counting of references: it knows which nodes it made, and which it took the place of. If it is dropped, the former
-   are freed, and the latter if it is committed. */
+   Nodes are immutable once their layer is built. A layer creates new nodes on the paths to its
+   keys and shares all others with its parent. It needs no reference counts, because it records
+   the nodes that it created and the nodes that it replaced. The former are freed if the layer is
+   dropped, and the latter if it is committed. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -21,12 +23,12 @@ enum { HASH = 32, ENTRY = 2 * HASH, BUCKET_KEYS_MAX = 32, FANOUT = 16 };
 static const char BUCKET_PREFIX[] = "\x11tallystick/bucket", INNER_PREFIX[] = "\x10tallystick/inner";
 static const char LEAF_PREFIX[] = "\x0ftallystick/leaf", BLIND_PREFIX[] = "\x10tallystick/blind";
 
-/* -- nodes ------------------------------------------------------------------------------------------------------------------------- */
+/* -- Nodes -- */
 
-/* NULL is an empty bucket. */
+/* A tree node. NULL is an empty bucket. */
 typedef struct {
-    uint64_t keys;   /* below it: it is a bucket if these are at most BUCKET_KEYS_MAX */
-    uint8_t bytes[]; /* a bucket's entries, ascending; or the hashes of an inner node's children, and then pointers to them */
+    uint64_t keys;   /* keys below this node; a bucket has at most BUCKET_KEYS_MAX */
+    uint8_t bytes[]; /* a bucket's sorted entries, or an inner node's child hashes and then child pointers */
 } node;
 
 enum { HASHES = FANOUT * HASH, INNER = HASHES + FANOUT * sizeof(node *) };
@@ -65,7 +67,7 @@ static void write_number(uint64_t number, int size, uint8_t *to)
         to[byte] = (uint8_t)number;
 }
 
-/* What a node's hash is of; `count` has room for 8 bytes. */
+/* Describe the bytes to hash for a node. `count` is an 8-byte scratch buffer. */
 static sha256_message message_of(const node *at, uint8_t *hash, uint8_t *count)
 {
     if (!is_inner(at))
@@ -79,7 +81,7 @@ typedef struct {
     size_t count, room;
 } list;
 
-/* The same items with room for another one; NULL if there is no memory. */
+/* Grow an array to fit one more item. Returns NULL if out of memory. */
 static void *with_room(void *items, size_t count, size_t *room, size_t item)
 {
     if (count < *room)
@@ -101,10 +103,10 @@ static int append(list *to, node *one)
     return 1;
 }
 
-/* What a block frees, the next one needs: as many nodes of the same sizes. An allocator would join them with their neighbours and cut them
-   again. Only who holds the interpreter's lock comes here. */
+/* Free lists. Each block needs about as many nodes, of the same sizes, as the previous one
+   freed, and a general allocator would coalesce and split them again. Protected by the GIL. */
 enum { SPARE_BYTES_MAX = 4 << 20 };
-static list spare[BUCKET_KEYS_MAX + 2]; /* by keys; the last is for inner nodes */
+static list spare[BUCKET_KEYS_MAX + 2]; /* indexed by key count; the last is for inner nodes */
 static size_t spare_bytes;
 
 static list *spare_of(uint64_t keys)
@@ -117,8 +119,8 @@ static size_t size_of(uint64_t keys)
     return sizeof(node) + (keys > BUCKET_KEYS_MAX ? INNER : keys * ENTRY);
 }
 
-/* The spare node that is taken next has left the caches since it was freed. To write to it would wait for each of its lines, a tenth of the
-   time that a changed key takes with a million of them. */
+/* Prefetch the next free node, which has left the CPU caches. With a million keys, those cache
+   misses would cost a tenth of the time per changed key. */
 static void ask_for(const node *spare, size_t size)
 {
     for (size_t line = 0; line < size; line += 64)
@@ -167,9 +169,9 @@ static void clear(list *of, int with_nodes)
     *of = (list){NULL, 0, 0};
 }
 
-/* -- layers ------------------------------------------------------------------------------------------------------------------------ */
+/* -- Layers -- */
 
-/* A node's hash has its place in the node above, or is the root. */
+/* A node's hash is stored in its parent, or is the root hash. */
 typedef struct {
     node *of;
     uint8_t *place;
@@ -180,21 +182,21 @@ enum { TOGETHER = 64 };
 
 typedef struct layer {
     PyObject_HEAD
-    struct layer *parent; /* NULL: it is committed, or was */
-    int is_past;          /* another was committed over it, and has its nodes */
+    struct layer *parent; /* NULL if the layer is or was committed */
+    int is_past;          /* superseded by a later commit, which owns its nodes */
     node *top;
     uint64_t size;
     uint8_t root[HASH];
-    list made, replaced; /* a node can be in both */
-    sha256_message buckets[TOGETHER]; /* that are not hashed yet, `ready` of them */
+    list made, replaced; /* a node can be in both lists */
+    sha256_message buckets[TOGETHER]; /* the first `ready` are waiting to be hashed */
     size_t ready;
-    hash *hashes; /* of inner nodes, which want those of all below: all of one depth are made at once */
+    hash *hashes; /* inner nodes depend on their children, so they are hashed level by level */
     size_t waiting, room;
 } layer;
 
 typedef struct {
-    uint64_t head;             /* the key's first bytes: they say nearly always which of two is less */
-    const uint8_t *key, *leaf; /* leaf NULL: delete */
+    uint64_t head;             /* the key's first bytes, which decide almost all comparisons */
+    const uint8_t *key, *leaf; /* a NULL leaf deletes the key */
 } change;
 
 static int by_key(const void *one, const void *other)
@@ -215,7 +217,7 @@ static node *new_node(layer *self, uint64_t keys)
     return new;
 }
 
-/* Buckets wait for no other hash, so theirs are made a few at a time, while the processor has them near. */
+/* Buckets depend on no other hash, so hash them in small batches while they are still cached. */
 static void hash_buckets(layer *self)
 {
     sha256_all(self->buckets, self->ready);
@@ -238,7 +240,7 @@ static int needs_hash(layer *self, node *of, int depth, uint8_t *place)
     return 1;
 }
 
-/* The deepest first, since what is above holds them. */
+/* Hash the deepest nodes first, because their parents contain their hashes. */
 static void make_hashes(layer *self)
 {
     int depth = 0;
@@ -271,7 +273,8 @@ static void forget_hashes(layer *self)
     self->waiting = self->room = 0;
 }
 
-/* The functions below put a subtree at `at`. They return 0 if there is no memory. Whoever holds the subtree asks for its hash. */
+/* The functions below store a subtree at `at`, and return 0 if out of memory. The subtree's
+   parent requests its hash. */
 
 static int build(layer *self, const uint8_t *entries, size_t count, int depth, node **at)
 {
@@ -298,7 +301,7 @@ static int build(layer *self, const uint8_t *entries, size_t count, int depth, n
     return 1;
 }
 
-/* Where the leaf of a key stands in a bucket; NULL: nowhere. */
+/* Return a pointer to a key's leaf in a bucket, or NULL if the key is absent. */
 static const uint8_t *leaf_in(const node *bucket, const change *of)
 {
     for (uint64_t entry = 0; entry < keys_of(bucket); entry++) {
@@ -322,12 +325,12 @@ static int exchange_leaf(layer *self, const uint8_t *leaf, const uint8_t *by, no
     return 1;
 }
 
-/* Nothing is put anywhere if the changes change nothing. */
+/* Stores nothing if the changes have no effect. */
 static int change_bucket(layer *self, const change *changes, size_t count, int depth, node **at)
 {
     node *old = *at;
     const uint8_t *leaf = count == 1 && changes->leaf ? leaf_in(old, changes) : NULL;
-    if (leaf) /* nearly always: an account that was there before */
+    if (leaf) /* the common case: an existing account */
         return exchange_leaf(self, leaf, changes->leaf, at);
     uint8_t few[2 * BUCKET_KEYS_MAX * ENTRY], *entries = few, *to;
     size_t held = keys_of(old);
@@ -362,7 +365,7 @@ static int change_bucket(layer *self, const change *changes, size_t count, int d
     return done;
 }
 
-/* An inner node is left with so few keys that a bucket must stand there; so its children are buckets. */
+/* Merge an inner node that has few enough keys to be a bucket. Its children must be buckets. */
 static int merge(layer *self, node *inner, uint64_t keys, int depth, node **at)
 {
     uint8_t entries[BUCKET_KEYS_MAX * ENTRY], *to = entries;
@@ -412,7 +415,7 @@ static int change_subtree(layer *self, const change *changes, size_t count, int 
     return 1;
 }
 
-/* -- what Python calls ------------------------------------------------------------------------------------------------------------- */
+/* -- Python interface -- */
 
 static int is_hash(PyObject *object)
 {
@@ -424,13 +427,13 @@ static const uint8_t *bytes_of(PyObject *object)
     return (const uint8_t *)PyBytes_AS_STRING(object);
 }
 
-/* Whether the nodes that a layer shares are there still; if not, an exception is set. */
+/* Return whether the nodes that a layer shares still exist. Sets an exception if not. */
 static int stands(const layer *self)
 {
     while (self->parent)
         self = self->parent;
     if (self->is_past)
-        PyErr_SetString(PyExc_ValueError, "the layer hangs on a map that was never committed");
+        PyErr_SetString(PyExc_ValueError, "the layer is based on a map that was never committed");
     return !self->is_past;
 }
 
@@ -459,7 +462,7 @@ static void layer_dealloc(layer *self)
 
 static PyObject *layer_written(layer *self, PyObject *writes)
 {
-    /* No key is in it twice. What follows runs no Python, so nobody takes one away meanwhile. */
+    /* The keys are unique. No Python code runs below, so none can be removed in the meantime. */
     PyObject *ours = PyDict_Check(writes) ? Py_NewRef(writes) : PyObject_CallOneArg((PyObject *)&PyDict_Type, writes), *key, *leaf;
     if (!ours)
         return NULL;
@@ -505,7 +508,7 @@ static PyObject *layer_commit(layer *self, PyObject *none)
 {
     layer *parent = self->parent;
     if (!parent || parent->parent || parent->is_past)
-        return PyErr_Format(PyExc_ValueError, "the layer does not sit on a committed map");
+        return PyErr_Format(PyExc_ValueError, "the layer does not sit directly on a committed map");
     clear(&self->made, 0);
     clear(&self->replaced, 1);
     parent->top = NULL;
@@ -521,7 +524,8 @@ static PyObject *layer_path(layer *self, PyObject *key_hash)
         return PyErr_Format(PyExc_ValueError, "a hash is not 32 bytes");
     if (!stands(self))
         return NULL;
-    /* Copied first: whoever makes a list or a tuple may wake the collector, and with it code that commits and so frees these nodes. */
+    /* Copy first: creating a list or tuple can trigger the GC, which can run code that commits a
+       layer and frees these nodes. */
     struct {
         uint64_t keys;
         uint8_t siblings[HASHES - HASH];
@@ -564,7 +568,8 @@ static PyObject *layer_size(layer *self, void *none)
     return PyLong_FromUnsignedLongLong(self->size);
 }
 
-/* Accounts whose hashes are made together: keys and blinds first, since a leaf's hash is of its blind. */
+/* A batch of accounts to hash. Keys and blinding values go first, because the leaf hash covers
+   the blinding value. */
 typedef struct {
     size_t count;
     PyObject *keys[TOGETHER], *leaves[TOGETHER];
@@ -572,7 +577,8 @@ typedef struct {
     uint8_t blinds[TOGETHER][HASH], lengths[TOGETHER][2], heights[TOGETHER][8];
 } blinding;
 
-/* Make their hashes and put them into the dictionary, unless it is NULL; 0 with an exception set. */
+/* Hash the batch and, unless the dictionary is NULL, store the results in it. Returns 0 with an
+   exception set on failure. */
 static int finish(blinding *of, PyObject *hashes)
 {
     int good = hashes != NULL;
@@ -592,7 +598,7 @@ static int finish(blinding *of, PyObject *hashes)
 static PyObject *blinded_leaves(PyObject *module, PyObject *records)
 {
     if (!PyList_Check(records))
-        return PyErr_Format(PyExc_TypeError, "wants a list of tuples");
+        return PyErr_Format(PyExc_TypeError, "expected a list of tuples");
     blinding now;
     now.count = 0;
     PyObject *hashes = PyDict_New();
@@ -601,7 +607,7 @@ static PyObject *blinded_leaves(PyObject *module, PyObject *records)
         Py_ssize_t key_size, value_size, seed_size;
         PyObject *record = PyList_GET_ITEM(records, next), *number;
         if (!PyTuple_Check(record)) {
-            PyErr_SetString(PyExc_TypeError, "wants a list of tuples");
+            PyErr_SetString(PyExc_TypeError, "expected a list of tuples");
             Py_CLEAR(hashes);
             break;
         }

@@ -1,10 +1,13 @@
-"""The proof that a transaction was never ordered by authority of its account, and never can be.
+"""Non-inclusion proofs, which show that a transaction was never ordered and never can be.
 
-The digest covers the deadline, so the transaction could only have been ordered into that deadline's window. The mark in a certified
-state says that the window is closed. The window's record holds a sorted tree of what was ordered, and two neighbours in it
-show that the digest's place is empty. Entries for copies that the account's keys did not sign sort before that place, so
-they neither look like the transaction nor hide its absence.
-Decided here: the struct and the check. Not here: the file form (`document`), the bytes of an entry (`windows`).
+The digest covers the deadline, so the transaction can only have been ordered into that deadline's
+expiry window. The `WindowsMark` in a certified state shows that the window is closed. The window's
+record commits to a sorted Merkle tree of its entries, and two adjacent entries show that the digest
+is not between them. Entries for copies that the account's keys did not sign sort before that
+position, so they can neither pass for the transaction nor prevent the proof.
+
+The file format is in `tallystick.network.proofs.document`, and the entry format in
+`tallystick.network.proofs.windows`.
 """
 
 from hashlib import sha256
@@ -51,7 +54,7 @@ _VERSION: Final = 1
 
 
 class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One entry of a closed window, at its place in the window's tree."""
+    """An entry of a closed expiry window, with its index and Merkle path."""
 
     index: U64
     entry: Annotated[bytes, Meta(min_length=ENTRY_BYTES, max_length=ENTRY_BYTES)]
@@ -59,34 +62,44 @@ class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The evidence that a node gives: the window of one deadline, as of one certified block."""
+    """The part of a non-inclusion proof that a node supplies: an expiry window at a certified
+    block.
+    """
 
     mark: WindowsMark
     mark_proof: StateProof
     window: ClosedWindow | None
-    """None: nothing was ever consumed in it."""
+    """The closed window, or None if it never had any entries."""
     window_proof: StateProof
-    """Of presence or of absence, as `window` says."""
+    """The state proof that the window's record exists or, if `window` is None, that it does not."""
     before: Neighbour | None
-    """The last entry below the place of the digest; None: that is the first place."""
+    """The entry just before the digest's position, or None if there is none."""
     after: Neighbour | None
-    """The first entry above it; None: that is the place behind the last."""
+    """The entry just after the digest's position, or None if there is none."""
     block: BlockProof
 
     __repr__ = readable
 
 
 class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One proof, complete."""
+    """A non-inclusion proof: evidence that a transaction was never ordered and no longer can be.
+
+    Verify it with `verify_absence`.
+
+    Attributes:
+        version: The format version.
+        digest: The 32-byte digest of the transaction.
+        proof: The expiry window and the certified block that prove the claim.
+    """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
     transaction: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
-    """Without its signatures, which the digest does not cover. It shows the deadline, or any window would do."""
+    """The encoded transaction without signatures. Its deadline determines the expiry window."""
     digest: Hash
     proof: AbsenceProof
 
     def __repr__(self) -> str:
-        """What it says; `absence_to_bytes` writes all of it."""
+        """Return a short summary. Use `absence_to_bytes` for the full proof."""
         return f"Absence(digest={self.digest.hex()}, height={self.proof.block.header.height})"
 
 
@@ -95,17 +108,31 @@ ABSENCE = Codec(Absence, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
 def sought(account: bytes, id_: bytes, digest: bytes) -> bytes:
-    """The smallest entry that the transaction itself could have. Entries of unsigned copies are below it."""
+    """Return the smallest window entry that the authorized transaction could have.
+
+    Entries for copies that the account's keys did not sign sort before it.
+    """
     return account + id_ + digest + AUTHORISED
 
 
 def verify_absence(absence: Absence, genesis: Genesis) -> Verdict:
-    """Check one absence against the genesis document and nothing else."""
+    """Verify a non-inclusion proof offline, trusting only the genesis document.
+
+    Args:
+        absence: The proof to verify.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the transaction was never ordered and never can be.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
     return check_absence(Verifier(genesis), absence)
 
 
 def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
-    """As `verify_absence`, with a verifier that may have verified the block before."""
+    """Like `verify_absence`, but with an existing `Verifier` that may have the block cached."""
     checks = run([("form", lambda: well_formed(ABSENCE, absence))])
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
@@ -140,11 +167,15 @@ def _about(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
 
 
 def _this_network(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
-    expect(absence.version == _VERSION, f"absence version {absence.version} is not known")
+    expect(
+        absence.version == _VERSION,
+        f"non-inclusion proof version {absence.version} is not supported",
+    )
     expect(transaction.chain == verifier.chain, "the transaction is for another network")
     expect(transaction.lane == verifier.genesis.lane, "the transaction is for another lane")
     expect(
-        not transaction.witnesses, "the transaction carries signatures, which nothing here covers"
+        not transaction.witnesses,
+        "the transaction in a non-inclusion proof must not contain signatures",
     )
     fault = field_fault(transaction)
     expect(fault is None, fault or "")
@@ -153,48 +184,61 @@ def _this_network(verifier: Verifier, absence: Absence, transaction: Transaction
 
 def _identity(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
     digest = verifier.digest(transaction)
-    expect(digest == absence.digest, "the absence is about another digest than its transaction's")
+    expect(digest == absence.digest, "the proof's digest does not match its transaction")
     until_ms = transaction.valid_until_ms
-    return f"digest {digest.hex()} covers its deadline: it could be ordered until {until_ms} only"
+    return (
+        f"digest {digest.hex()} covers the deadline, so the transaction could be ordered only "
+        f"until {until_ms}"
+    )
 
 
 def _closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
     value = WINDOWS_MARK.encode(proof.mark)
     held = _holds(root, WINDOWS_KEY, value, proof.mark_proof)
-    expect(held, "the proof does not lead from the mark of windows to the state root")
+    expect(held, "the proof of the closed expiry windows does not match the state root")
     oldest_ms = proof.mark.oldest_ms
-    expect(start_ms < oldest_ms, "the window of the deadline was not closed yet")
-    return f"every window before {oldest_ms} is closed, and so is the deadline's, from {start_ms}"
+    expect(start_ms < oldest_ms, "the deadline's expiry window was not closed yet")
+    return (
+        f"all expiry windows before {oldest_ms} are closed, including the deadline's, which starts "
+        f"at {start_ms}"
+    )
 
 
 def _window(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
     value = None if proof.window is None else CLOSED_WINDOW.encode(proof.window)
     held = _holds(root, window_key(start_ms), value, proof.window_proof)
-    expect(held, "the proof does not lead from this window's record to the state root")
+    expect(held, "the proof of the expiry window's record does not match the state root")
     if proof.window is None:
-        return "the window has no record: nothing was ever consumed in it"
-    return f"the window holds {proof.window.count} entries under root {proof.window.root.hex()}"
+        return "the expiry window has no record, so no transaction was ordered in it"
+    return (
+        f"the expiry window has {proof.window.count} entries under root {proof.window.root.hex()}"
+    )
 
 
 def _absent(proof: AbsenceProof, place: bytes) -> str:
     window, before, after = proof.window, proof.before, proof.after
     if window is None:
-        expect(before is None and after is None, "an empty window has no entries to show")
-        return "nothing stands there, and nothing ever can"
+        expect(
+            before is None and after is None, "the proof lists entries for an empty expiry window"
+        )
+        return "the expiry window is empty and closed"
     first = 0 if before is None else before.index + 1
     last = window.count if after is None else after.index
-    expect(first == last, "something may stand between the two neighbours")
+    expect(first == last, "the two neighbouring entries are not adjacent")
     for neighbour in (before, after):
         if neighbour is not None:
             leaf = leaf_hash(neighbour.entry)
             stands = verify_inclusion(
                 leaf, neighbour.index, window.count, neighbour.path, window.root
             )
-            expect(stands, "a neighbour does not stand where it is said to")
+            expect(stands, "the Merkle path of a neighbouring entry is invalid")
     below = before is None or before.entry < place
     above = after is None or after.entry[:NAME_BYTES] > place[:NAME_BYTES]
-    expect(below and above, "the digest's place is not between the neighbours")
-    return f"the digest's place is between entries {first - 1} and {last} of {window.count}, empty"
+    expect(below and above, "the digest does not sort between the two neighbouring entries")
+    return (
+        f"the digest is absent: it would sort between entries {first - 1} and {last} of "
+        f"{window.count}"
+    )
 
 
 def _holds(root: bytes, key: bytes, value: bytes | None, proof: StateProof) -> bool:

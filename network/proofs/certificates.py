@@ -1,7 +1,8 @@
-"""Votes and the quorum certificate over a link: ⌈2n/3⌉ members under PBFT, a majority under Raft.
+"""Quorum certificates over a block hash: ⌈2n/3⌉ validators under PBFT, or a majority under Raft.
 
-A certificate holds votes of one view, one phase and one link only; equal votes of two views never add up. Votes sign the
-parent's link too, so a certificate for height h also certifies every uncommitted ancestor.
+All votes in a certificate have the same view, phase and block hash; votes from different views are
+never combined. Votes also sign the parent's hash, so a certificate for height h also certifies
+every uncommitted ancestor.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,26 +17,32 @@ from tallystick.network.wire.signing import Phase, vote_message
 from tallystick.network.wire.transactions import SignatureBytes
 
 Verify = Callable[[bytes, bytes, bytes], bool]
-"""(public key, message, signature) → genuine. `keys.verify_vote` in production."""
+"""A signature check: (public key, message, signature) → valid. Production uses `verify_vote`."""
 
 
 def quorum_of(members: int) -> int:
-    """⌈2n/3⌉: any two quorums share an honest member while f = ⌊(n-1)/3⌋ are not (2f+1 is wrong for n = 5)."""
+    """Return the PBFT quorum size, ⌈2n/3⌉.
+
+    Any two quorums share an honest validator if at most f = ⌊(n-1)/3⌋ are faulty. The usual 2f+1 is
+    too small for n = 5.
+    """
     return -(-2 * members // 3)
 
 
 def faults_of(members: int) -> int:
-    """⌊(n-1)/3⌋: how many members may be arbitrary."""
+    """Return the number of Byzantine validators that PBFT tolerates, ⌊(n-1)/3⌋."""
     return (members - 1) // 3
 
 
 def majority_of(members: int) -> int:
-    """⌊n/2⌋ + 1: any two majorities share a member, which is enough while members only crash."""
+    """Return the Raft quorum size, ⌊n/2⌋ + 1. Any two majorities overlap, which suffices for
+    crashes.
+    """
     return members // 2 + 1
 
 
 def crashes_of(members: int) -> int:
-    """⌊(n-1)/2⌋: how many members may be down while a majority is up."""
+    """Return the number of crashed validators that Raft tolerates, ⌊(n-1)/2⌋."""
     return (members - 1) // 2
 
 
@@ -45,7 +52,7 @@ class CertVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
 
 
 class Certificate(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """q votes of one phase over one link in one view, sorted by signer."""
+    """A quorum certificate: votes for one block hash in one view and phase, sorted by signer."""
 
     phase: Annotated[int, Meta(ge=1, le=2)]
     epoch: Annotated[Epoch, Meta(ge=0, le=2**63 - 1)]
@@ -57,7 +64,7 @@ class Certificate(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Certificates are ordered by (view, height): one tip for a new view."""
+        """The sort key (view, height), which selects the highest certificate in a view change."""
         return self.view, self.height
 
     @property
@@ -73,10 +80,10 @@ def check_certificate(
     verify: Verify,
     quorum: int,
 ) -> None:
-    """`Refused(BAD_CERTIFICATE)` unless at least `quorum` distinct members signed, each signature genuine.
+    """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of distinct validators signed validly.
 
-    `vote_keys`: NodeId → 32-byte Ed25519 key of every member of `certificate.epoch`. `quorum`: what the network's engine
-    needs (`MemberSet.quorum`).
+    Every signature must be valid. `vote_keys` maps each validator of `certificate.epoch` to its
+    32-byte Ed25519 key, and `quorum` is the required number of votes (`MemberSet.quorum`).
     """
     signers = [vote.signer for vote in certificate.votes]
     if signers != sorted(set(signers)):

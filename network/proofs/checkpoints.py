@@ -1,8 +1,11 @@
-"""Checkpoints: a link that a quorum signed with BLS12-381 in one signature of constant size, with the history root that holds it.
+"""Checkpoints: a block hash and history root with one aggregate BLS12-381 signature of a quorum.
 
-Decided here: what a checkpoint says, how many members must sign it, its file form, and its verdict
-against the genesis document. A checkpoint at height h is over a tree of h + 1 links, so it contains its own link.
-Not here: when members sign (`node.core.sharing.checkpoints`), the signatures themselves (`wire.bls`), the text for witnesses (`notes`).
+This module defines their content, quorum rule, file format and verification. A checkpoint at height
+h covers a tree of h + 1 block hashes, including its own.
+
+`tallystick.node.core.sharing.checkpoints` decides when validators sign. The signature scheme is in
+`tallystick.network.wire.bls`, and the text form for log witnesses is in
+`tallystick.network.proofs.notes`.
 """
 
 from typing import Annotated, Final, Literal
@@ -30,57 +33,61 @@ FORMAT: Final = "tallystick/checkpoint"
 
 
 class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What is signed of one network and lane."""
+    """The signed content of a checkpoint."""
 
     epoch: U64
     height: U64
     link: Hash
     history_root: Hash
-    """RFC 6962 root over the links 0 … height."""
+    """The RFC 6962 root over the block hashes at heights 0 to `height` inclusive."""
 
     def message(self, chain: int, lane: int) -> bytes:
-        """The exact bytes."""
+        """Return the exact bytes that validators sign."""
         return checkpoint_message(
             chain, lane, Epoch(self.epoch), Height(self.height), Link(self.link), self.history_root
         )
 
     def head(self, genesis: Genesis) -> LogHead:
-        """The statement as a transparency log's checkpoint."""
+        """Return this statement as a transparency log checkpoint (origin, size, root)."""
         return LogHead(origin_of(genesis), self.height + 1, self.history_root)
 
 
 class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A statement and the one signature of at least a quorum: 190 bytes, whatever the number of members."""
+    """A checkpoint statement with a quorum's aggregate signature. It is 190 bytes for any set
+    size.
+    """
 
     statement: Statement
     signers: Bitmap
-    """Bit i, counted from the last byte's lowest, is the i-th member of the epoch by ascending id."""
+    """The signers. Bit i, from the lowest bit of the last byte, is the epoch's i-th validator by
+    id.
+    """
     signature: BlsSignature
 
 
 class KeptCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A checkpoint, and its signers' Ed25519 signatures over the log's text: what a node keeps and gives."""
+    """A checkpoint as a node stores and serves it, with Ed25519 signatures over its signed note."""
 
     checkpoint: Checkpoint
     lines: Annotated[tuple[CertVote, ...], Meta(max_length=bounds.MEMBERS_MAX)]
-    """Sorted by signer."""
+    """The signatures over the note, sorted by signer."""
 
 
 KEPT: Final = Codec(KeptCheckpoint, bytes_max=16 * 1024)
 
 
 class CheckpointDocument(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A checkpoint's file: verified against genesis alone."""
+    """The contents of a checkpoint file, which can be verified with only the genesis document."""
 
     format: Literal["tallystick/checkpoint"]
     version: Literal[1]
     checkpoint: Checkpoint
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """From genesis to the statement's epoch, one step for each change of members."""
+    """The validator set changes from genesis to the checkpoint's epoch."""
 
 
 def is_due(parameters: Parameters, height: int, time_ms: int, parent_time_ms: int) -> bool:
-    """Whether a checkpoint is due at this height. It follows from block times, so all members agree."""
+    """Return whether a checkpoint is due at this height. All validators get the same answer."""
     if height % parameters.checkpoint_blocks == 0:
         return True
     stretch = parameters.checkpoint_ms
@@ -88,18 +95,22 @@ def is_due(parameters: Parameters, height: int, time_ms: int, parent_time_ms: in
 
 
 def origin_of(genesis: Genesis) -> str:
-    """The log's globally unique name, under which its members sign notes. It names the network and the lane."""
+    """Return the log's globally unique origin, which identifies the network and lane in signed
+    notes.
+    """
     return f"tallystick/{genesis_hash(genesis).hex()}/{genesis.lane}"
 
 
 def bitmap_of(members: MemberSet, signers: set[NodeId]) -> bytes:
-    """The bitmap of those who signed; all must be members."""
+    """Encode a set of signers, which must all be validators, as a bitmap."""
     bits = sum(1 << place for place, member in enumerate(members.ids) if member in signers)
     return bits.to_bytes(8, "big")
 
 
 def signers_of(members: MemberSet, bitmap: bytes) -> list[NodeId]:
-    """Who signed, ascending, or `Refused(BAD_CERTIFICATE)` if a bit is nobody's."""
+    """Decode a signer bitmap into sorted ids. Raises `Refused(BAD_CERTIFICATE)` for an unknown
+    bit.
+    """
     bits = int.from_bytes(bitmap, "big")
     if bits >> len(members.ids):
         raise Refused(RejectReason.BAD_CERTIFICATE, "a signer's bit is no member's")
@@ -109,7 +120,10 @@ def signers_of(members: MemberSet, bitmap: bytes) -> list[NodeId]:
 def check_checkpoint(
     checkpoint: Checkpoint, chain: int, lane: int, members: MemberSet
 ) -> list[NodeId]:
-    """Who signed, or `Refused(BAD_CERTIFICATE)` unless it is a quorum of the statement's epoch with one genuine signature."""
+    """Verify a checkpoint's aggregate signature and return its signers.
+
+    Raises `Refused(BAD_CERTIFICATE)` unless a quorum of the checkpoint's epoch signed it.
+    """
     statement = checkpoint.statement
     if statement.epoch != members.epoch:
         raise Refused(RejectReason.BAD_CERTIFICATE, "the checkpoint is of another epoch")
@@ -119,7 +133,7 @@ def check_checkpoint(
     keys = members.checkpoint_keys
     missing = [member for member in signers if member not in keys]
     if missing:
-        raise Refused(RejectReason.BAD_CERTIFICATE, f"member {missing[0]} has no checkpoint key")
+        raise Refused(RejectReason.BAD_CERTIFICATE, f"validator {missing[0]} has no checkpoint key")
     signed = [keys[member] for member in signers]
     if not bls.verify_aggregate(signed, statement.message(chain, lane), checkpoint.signature):
         raise Refused(RejectReason.BAD_CERTIFICATE, "the aggregated signature is not genuine")
@@ -127,7 +141,7 @@ def check_checkpoint(
 
 
 def note_of(kept: KeptCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
-    """The checkpoint as a signed note, one line for each member that signed."""
+    """Convert a checkpoint to a signed note with one signature line per validator that signed."""
     origin = origin_of(genesis)
     lines = [
         ed25519_line(NoteKey(origin, members.vote_keys[line.signer]), line.signature)
@@ -138,51 +152,63 @@ def note_of(kept: KeptCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
 
 
 def check_note(note: Note, genesis: Genesis, members: MemberSet) -> list[NodeId]:
-    """Which members signed the note, or `Refused(BAD_CERTIFICATE)` unless a quorum did. The note names no epoch, so the caller
-    says whose members count."""
+    """Verify a signed note and return the validators that signed it.
+
+    Raises `Refused(BAD_CERTIFICATE)` unless they form a quorum. A note has no epoch, so the caller
+    chooses the validator set.
+    """
     origin = origin_of(genesis)
     if note.head.origin != origin:
-        raise Refused(RejectReason.BAD_CERTIFICATE, "the note is about another log")
+        raise Refused(RejectReason.BAD_CERTIFICATE, "the note belongs to a different log")
     named = {NoteKey(origin, key): member for member, key in members.vote_keys.items()}
     signed = sorted(named[key] for key in verify_lines(note, named))
     if len(signed) < members.quorum:
-        raise Refused(RejectReason.BAD_CERTIFICATE, f"{len(signed)} members signed, no quorum")
+        raise Refused(
+            RejectReason.BAD_CERTIFICATE,
+            f"only {len(signed)} validators signed the note, which is not a quorum",
+        )
     return signed
 
 
 def document_to_bytes(document: CheckpointDocument) -> bytes:
-    """The file: JSON with names, bytes as lower-case hex."""
+    """Serialize a checkpoint as a JSON file with named fields and lowercase hex."""
     return readable.to_json(document)
 
 
 def document_from_bytes(data: bytes) -> CheckpointDocument:
-    """The document of a file, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+    """Parse a checkpoint file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
     return readable.from_json(data, CheckpointDocument, bounds.RECEIPT_BYTES_MAX)
 
 
 def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict:
-    """Check a checkpoint against the genesis document and nothing else."""
+    """Verify a checkpoint offline, trusting only the genesis document."""
     verifier = Verifier(genesis)
 
     def signed(members: MemberSet) -> str:
         _check_possession(genesis, members)
         signers = check_checkpoint(document.checkpoint, verifier.chain, genesis.lane, members)
         names = ", ".join(map(str, signers))
-        return f"members {names} signed with one signature; {members.quorum} of {len(members)} are needed"
+        return (
+            f"validators {names} signed with one aggregate signature; {members.quorum} of "
+            f"{len(members)} are needed"
+        )
 
     statement = document.checkpoint.statement
     return verifier.signed_by_members(document.epochs, statement.height, signed)
 
 
 def _check_possession(genesis: Genesis, members: MemberSet) -> None:
-    """`Refused(BAD_CERTIFICATE)` if possession of a founding member's key is not proven, or two keys are the same. For later members the
-    quorum checked the proof when they joined."""
+    """Check the genesis validators' proofs of possession, and that no checkpoint key is repeated.
+
+    Raises `Refused(BAD_CERTIFICATE)` otherwise. A quorum verified the proofs of later validators
+    when they joined.
+    """
     keys = members.checkpoint_keys
     for each in genesis.checkpoint_keys:
         if each.member in keys and not bls.verify_possession(each.key, each.possession):
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,
-                f"member {each.member} does not prove possession of its checkpoint key",
+                f"the checkpoint key of validator {each.member} has an invalid proof of possession",
             )
     if len(set(keys.values())) < len(keys):
-        raise Refused(RejectReason.BAD_CERTIFICATE, "two members share a checkpoint key")
+        raise Refused(RejectReason.BAD_CERTIFICATE, "two validators have the same checkpoint key")

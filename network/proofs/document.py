@@ -1,9 +1,11 @@
-"""The file form of evidence: JSON that people read, with exactly one text for each value.
+"""The canonical JSON file format of receipts and other proofs.
 
-Bytes are lower-case hex, minor units are decimal strings (a reader with doubles would round them), and what
-has a name (status, reason, rule, kind, phase) is written by its name alone. Nothing is there twice, so
-nothing can contradict. The transaction is written field by field and encoded again on reading.
-Not here: whether any of it is true (`verify`).
+Each value has exactly one representation. Bytes are lowercase hex. Minor units are decimal strings,
+because parsers that use doubles would round them. Enumerated values (status, reason, rule, kind,
+phase) are written by name only, and no information appears twice, so a file cannot contradict
+itself. The transaction is written field by field and re-encoded when read.
+
+Parsing does not verify a proof; see `tallystick.network.proofs.verify`.
 """
 
 import re
@@ -50,13 +52,16 @@ Names: TypeAlias = dict[int, str | None]
 Document: TypeAlias = dict[str, Any]
 
 FORMAT: Final = "tallystick/receipt"
-"""First field of a receipt's document: what it is, before its version."""
+"""The value of `format`, the first field of a receipt file."""
 ABSENCE_FORMAT: Final = "tallystick/absence"
-"""First field of an absence's document."""
+"""The value of `format` in a non-inclusion proof file."""
 
 OPENINGS_MAX: Final = 8_192
-"""Brackets and braces opened in one receipt's file; the fullest receipt opens fewer. It bounds the nesting: msgspec
-follows that as deep as Python's recursion limit, which libraries raise until the C stack overruns."""
+"""The maximum number of opening brackets and braces in a receipt file, above any valid receipt.
+
+This limits nesting. msgspec follows nesting up to Python's recursion limit, which some libraries
+raise far enough to overflow the C stack.
+"""
 
 _KINDS: Final = {name: KIND_OF[number] for number, name in KIND_NAMES.items()}
 
@@ -75,7 +80,10 @@ _LATER: Final = {
     "reason": FIRST_BY_NUMBER,
     "unit": len(Unit),
 }
-"""From which number on a document of version 2 writes the number itself: what a later release names, this one has to read as well."""
+"""For each field, the first value that version 2 files write as a number instead of a name.
+
+This lets the current release read values that later releases add.
+"""
 
 _OUTCOME: Final[dict[str, Names]] = {
     "status": _names(Status),
@@ -93,54 +101,102 @@ _NAMED: Final[dict[tuple[type, str], Names]] = {
     (Finding2, "outcome"): dict(enumerate(DECISIONS)),
     (Finding2, "unit"): _names(Unit),
 }
-"""Numbers that a document writes as names."""
+"""The numeric fields that are written as names, with their name tables."""
 
 _DECIMALS: Final = {(Finding2, name) for name in ("observed", "threshold", "headroom")}
-"""Fields that a document writes as decimal strings, beside all whose name ends in `_minor`."""
+"""The fields written as decimal strings, in addition to those that end in `_minor`."""
 
 
 def receipt_to_bytes(receipt: Receipt) -> bytes:
-    """The receipt's file: the one text that `receipt_from_bytes` takes."""
+    """Serialize a receipt as a canonical JSON file.
+
+    Args:
+        receipt: The receipt to serialize.
+
+    Returns:
+        The file contents. Store them unchanged: `receipt_from_bytes` rejects any reformatting.
+
+    Raises:
+        Refused: The receipt contains a value that the format cannot represent.
+    """
     compact = msgspec.json.encode(receipt_to_document(receipt))
     return msgspec.json.format(compact, indent=2) + b"\n"
 
 
 def receipt_from_bytes(data: bytes) -> Receipt:
-    """The receipt of a file, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+    """Parse a receipt file. This does not verify the receipt; use `verify_receipt` for that.
+
+    Args:
+        data: The file contents, exactly as `receipt_to_bytes` wrote them.
+
+    Returns:
+        The unverified receipt.
+
+    Raises:
+        Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
+    """
     receipt = receipt_from_document(document_of(data))
     if receipt_to_bytes(receipt) != data:
-        raise Refused(RejectReason.NON_CANONICAL, "the file is not the one text of its receipt")
+        raise Refused(
+            RejectReason.NON_CANONICAL,
+            "the receipt file is not in canonical form; it may have been edited or reformatted",
+        )
     return receipt
 
 
 def absence_to_bytes(absence: Absence) -> bytes:
-    """The absence's file: the one text that `absence_from_bytes` takes."""
+    """Serialize a non-inclusion proof as a canonical JSON file.
+
+    Args:
+        absence: The proof to serialize.
+
+    Returns:
+        The file contents. Store them unchanged: `absence_from_bytes` rejects any reformatting.
+
+    Raises:
+        Refused: The proof contains a value that the format cannot represent.
+    """
     compact = msgspec.json.encode(absence_to_document(absence))
     return msgspec.json.format(compact, indent=2) + b"\n"
 
 
 def absence_from_bytes(data: bytes) -> Absence:
-    """The absence of a file, as strict as a receipt's."""
+    """Parse a non-inclusion proof file. This does not verify it; use `verify_absence` for that.
+
+    Args:
+        data: The file contents, exactly as `absence_to_bytes` wrote them.
+
+    Returns:
+        The unverified proof.
+
+    Raises:
+        Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
+    """
     absence = absence_from_document(document_of(data))
     if absence_to_bytes(absence) != data:
-        raise Refused(RejectReason.NON_CANONICAL, "the file is not the one text of its absence")
+        raise Refused(
+            RejectReason.NON_CANONICAL,
+            "the proof file is not in canonical form; it may have been edited or reformatted",
+        )
     return absence
 
 
 def is_absence(data: bytes) -> bool:
-    """Whether a file claims to be an absence. `absence_from_bytes` reads it."""
+    """Return whether a file declares itself to be a non-inclusion proof, without parsing it."""
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/absence"', data) is not None
 
 
 def absence_to_document(absence: Absence) -> Document:
-    """The absence as a JSON object. `Refused` if it holds bytes or numbers that mean nothing."""
+    """Convert a non-inclusion proof to a JSON object. Raises `Refused` for unrepresentable
+    values.
+    """
     written = to_document(absence)
     written["transaction"] = transaction_to_document(TRANSACTION.decode(absence.transaction))
     return {"format": ABSENCE_FORMAT} | written
 
 
 def absence_from_document(document: object) -> Absence:
-    """The absence of a JSON object; every field must be there, be known, and be in its one form."""
+    """Parse a non-inclusion proof from a JSON object, which must be complete and canonical."""
     fields = _with_transaction(document, ABSENCE_FORMAT)
     absence = ABSENCE.decode(_packed(Absence, fields))
     _same(absence_to_document(absence), document)
@@ -148,14 +204,14 @@ def absence_from_document(document: object) -> Absence:
 
 
 def receipt_to_document(receipt: Receipt) -> Document:
-    """The receipt as a JSON object. `Refused` if it holds bytes or numbers that mean nothing."""
+    """Convert a receipt to a JSON object. Raises `Refused` for unrepresentable values."""
     written = to_document(receipt)
     written["transaction"] = _raw_to_document(receipt.transaction)
     return {"format": FORMAT} | written
 
 
 def receipt_from_document(document: object) -> Receipt:
-    """The receipt of a JSON object; every field must be there, be known, and be in its one form."""
+    """Parse a receipt from a JSON object, which must be complete and canonical."""
     fields = _with_transaction(document, FORMAT)
     receipt = RECEIPT.decode(_packed(Receipt2 if "findings" in fields else Receipt, fields))
     _same(receipt_to_document(receipt), document)
@@ -163,28 +219,34 @@ def receipt_from_document(document: object) -> Receipt:
 
 
 def document_of(data: bytes) -> object:
-    """The document of a proof's file, within the bounds of all of them, or `Refused` with OVERSIZED or MALFORMED."""
+    """Parse a proof file as JSON within the size and nesting limits.
+
+    Raises `Refused` with OVERSIZED or MALFORMED.
+    """
     if len(data) > bounds.RECEIPT_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.RECEIPT_BYTES_MAX)
     if data.count(b"[") + data.count(b"{") > OPENINGS_MAX:
-        raise Refused(RejectReason.MALFORMED, "the file opens more objects than a receipt has")
+        raise Refused(
+            RejectReason.MALFORMED,
+            "the file contains too many JSON objects and arrays for a receipt",
+        )
     try:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-        raise Refused(RejectReason.MALFORMED, f"not JSON: {error}") from None
+        raise Refused(RejectReason.MALFORMED, f"the file is not JSON: {error}") from None
 
 
 def _with_transaction(document: object, format_: str) -> dict[str, object]:
-    """The fields of a document of this format, its transaction as bytes again."""
+    """Check a document's format tag, and return its fields with the transaction re-encoded."""
     fields = dict(_object(document, "the document"))
     if fields.pop("format", None) != format_:
-        raise Refused(RejectReason.MALFORMED, f"the document is not a {format_}")
+        raise Refused(RejectReason.MALFORMED, f"the document's format is not {format_}")
     fields["transaction"] = _raw_from_document(fields.get("transaction")).hex()
     return fields
 
 
 def _raw_to_document(raw: bytes) -> Document:
-    """A transaction field by field, or, of a kind that came after those that files name, its number and bytes."""
+    """Convert an encoded transaction to JSON: by field, or as number and bytes for a later type."""
     later = later_kind(raw)
     if later is not None:
         return {"kind": later, "bytes": raw.hex()}
@@ -196,47 +258,47 @@ def _raw_from_document(document: object) -> bytes:
         return TRANSACTION.encode(transaction_from_document(document))
     raw = _bytes(document["bytes"], "transaction")
     if later_kind(raw) is None:
-        raise Refused(RejectReason.MALFORMED, "transaction: the kind is not known")
+        raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
     _same(_raw_to_document(raw), document)
     return raw
 
 
 def block_from_document(document: object) -> BlockProof:
-    """The inverse of `to_document(block proof)`, as strict as a receipt's."""
+    """Parse a `BlockProof` from its canonical JSON object, or raise `Refused`."""
     return from_document(BlockProof, BLOCK_PROOF, document)
 
 
 def state_from_document(document: object) -> StateProof:
-    """The inverse of `to_document(state proof)`, as strict as a receipt's."""
+    """Parse a `StateProof` from its canonical JSON object, or raise `Refused`."""
     return from_document(StateProof, STATE_PROOF, document)
 
 
 def to_document(value: Struct) -> Document:
-    """Any struct of the evidence as a JSON object, fields in the struct's order."""
+    """Convert any proof struct to a JSON object, keeping the field order."""
     written: Document = _forms(type(value))[0](value)
     return written
 
 
 def transaction_to_document(transaction: Transaction) -> Document:
-    """The transaction, field by field, its kind by name."""
+    """Convert a transaction to a JSON object with its type name and fields."""
     kind = KIND_NAMES[kind_of(transaction)]
     return {"kind": kind} | to_document(transaction)
 
 
 def transaction_from_document(document: object) -> Transaction:
-    """The inverse of `transaction_to_document`, or `Refused`."""
+    """Parse a transaction from its canonical JSON object, or raise `Refused`."""
     fields = dict(_object(document, "transaction"))
     name = fields.pop("kind", None)
     kind = _KINDS.get(name) if isinstance(name, str) else None
     if kind is None:
-        raise Refused(RejectReason.MALFORMED, "transaction: the kind is not known")
+        raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
     transaction = TRANSACTION.decode(_packed(kind, fields))
     _same(transaction_to_document(transaction), document)
     return transaction
 
 
 def from_document(type_: type[T], codec: Codec[T], document: object) -> T:
-    """Any struct of the evidence from its JSON object, or `Refused`; the inverse of `to_document`."""
+    """Parse any proof struct from its canonical JSON object, or raise `Refused`."""
     value = codec.decode(_packed(type_, document))
     if isinstance(value, Struct):
         _same(to_document(value), document)
@@ -244,7 +306,7 @@ def from_document(type_: type[T], codec: Codec[T], document: object) -> T:
 
 
 def _packed(type_: type, document: object) -> bytes:
-    """The document as the canonical encoding would be; its codec then checks every bound."""
+    """Convert a JSON object to the binary encoding, so that the codec can validate every field."""
     try:
         return msgspec.msgpack.encode(_forms(type_)[1](document))
     except (OverflowError, UnicodeEncodeError) as error:
@@ -252,13 +314,13 @@ def _packed(type_: type, document: object) -> bytes:
 
 
 def _same(written: Document, document: object) -> None:
-    """Check that what was read is written again as the same document."""
+    """Raise `Refused(NON_CANONICAL)` unless the re-serialized value equals the input document."""
     ours = msgspec.json.encode(written, order="sorted")
     if ours != msgspec.json.encode(document, order="sorted"):
-        raise Refused(RejectReason.NON_CANONICAL, "the document is not the one form of its value")
+        raise Refused(RejectReason.NON_CANONICAL, "the document is not in canonical form")
 
 
-# Compiled from the structs' own fields: (value → JSON, JSON → what msgpack would hold).
+# Converters generated from a struct's fields: (value → JSON, JSON → MessagePack value).
 
 Forms: TypeAlias = tuple[Callable[[Any], Any], Callable[[Any], Any]]
 
@@ -278,7 +340,9 @@ def _forms(type_: type) -> Forms:
         given = _object(document, type_.__name__)
         if given.keys() != fields.keys():
             odd = ", ".join(sorted(map(str, given.keys() ^ fields.keys())))
-            raise Refused(RejectReason.MALFORMED, f"{type_.__name__}: missing or unknown: {odd}")
+            raise Refused(
+                RejectReason.MALFORMED, f"{type_.__name__}: missing or unknown fields: {odd}"
+            )
         return tag + [form[1](given[name]) for name, form in fields.items()]
 
     return write, read
@@ -329,25 +393,25 @@ def _plain(info: inspect.Type, where: str) -> Forms:
         case inspect.StrType():
             return str, lambda value: _typed(str, value, where)
         case _:
-            raise TypeError(f"{where} has no form in a document")
+            raise TypeError(f"{where} has a type that cannot be written as JSON")
 
 
 def _named(names: Names, where: str, later: int | None) -> Forms:
-    """Numbers as names, and from `later` on as they are."""
+    """Return converters that write numbers as names, except for numbers from `later` upwards."""
     numbers = {name: number for number, name in names.items()}
 
     def write(number: int) -> str | int | None:
         if later is not None and number >= later:
             return number
         if number not in names:
-            raise Refused(RejectReason.MALFORMED, f"{where}: {number} has no name")
+            raise Refused(RejectReason.MALFORMED, f"{where}: unknown value {number}")
         return names[number]
 
     def read(name: object) -> int:
         if later is not None and type(name) is int and name >= later:
             return name
         if not (name is None or isinstance(name, str)) or name not in numbers:
-            raise Refused(RejectReason.MALFORMED, f"{where}: not a known name")
+            raise Refused(RejectReason.MALFORMED, f"{where}: unknown name")
         return numbers[name]
 
     return write, read
@@ -358,7 +422,7 @@ def _object(value: object, where: str) -> Mapping[str, object]:
 
 
 def _typed(type_: type[T], value: object, where: str) -> T:
-    if type(value) is not type_:  # exactly: a bool is not a number here
+    if type(value) is not type_:  # exact type check, because bool is a subclass of int
         raise Refused(RejectReason.MALFORMED, f"{where}: expected {type_.__name__}")
     return value
 
@@ -367,11 +431,11 @@ def _bytes(value: object, where: str) -> bytes:
     try:
         return bytes.fromhex(_typed(str, value, where))
     except ValueError:
-        raise Refused(RejectReason.MALFORMED, f"{where}: not hex") from None
+        raise Refused(RejectReason.MALFORMED, f"{where}: expected a hex string") from None
 
 
 def _decimal(value: object, where: str) -> int:
     text = _typed(str, value, where)
     if not (text.isascii() and text.isdecimal() and len(text) <= 19):
-        raise Refused(RejectReason.MALFORMED, f"{where}: not a decimal number")
+        raise Refused(RejectReason.MALFORMED, f"{where}: expected a decimal string")
     return int(text)

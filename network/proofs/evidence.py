@@ -1,10 +1,12 @@
-"""Evidence of equivocation: two statements that one vote key signed for one position and that differ.
+"""Evidence of equivocation: two conflicting statements signed by one validator for one position.
 
-Decided here: which two statements convict their signer, from their bytes and its key alone. Each pair is one that the
-double-sign guard of an honest member never signs, whatever crashes, restarts and view changes lie between them: one proposal,
-one PREPARE and one COMMIT for each (view, height), one VIEW-CHANGE and one NEW-VIEW for each view, all within one epoch.
-Not here: how it is found and kept (`consensus.accountability.evidence`), its file and who was a member when (`evidence_file`).
-Raft's members only crash: there is no claim.
+The evidence can be checked from its bytes and the signer's key alone. An honest validator's
+double-sign guard never signs such a pair, even across crashes, restarts and view changes. Within an
+epoch, it allows one proposal, one PREPARE and one COMMIT per (view, height), and one VIEW-CHANGE
+and one NEW-VIEW per view. Raft assumes only crash faults, so it has no such evidence.
+
+`tallystick.consensus.accountability.evidence` detects and stores evidence, and
+`tallystick.network.proofs.evidence_file` defines its file format.
 """
 
 from collections.abc import Callable
@@ -29,7 +31,7 @@ Hash = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 class Kind(IntEnum):
-    """What was signed twice."""
+    """The type of consensus message that was signed twice."""
 
     PROPOSAL = 0
     PREPARE = 1
@@ -39,10 +41,14 @@ class Kind(IntEnum):
 
 
 class Said(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What differs between the two, and the signature. Fields that a kind does not have are zero."""
+    """One of two conflicting statements, with its signature. Unused fields are zero."""
 
     link: Hash
-    """The block; of a view change its certificate's block; of a new view the digest of its view changes."""
+    """The block hash.
+
+    For a view change, it is that of the certificate. For a new view, it is the view changes'
+    digest.
+    """
     parent_link: Hash
     certificate_phase: Annotated[int, Meta(ge=0, le=2)]
     certificate_view: U64
@@ -51,12 +57,14 @@ class Said(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     @property
     def statement(self) -> tuple[bytes, int, int, int]:
-        """What may not differ. The parent follows from the link, which is a hash over it."""
+        """The fields that must not conflict. The parent is omitted, because the block hash covers
+        it.
+        """
         return self.link, self.certificate_phase, self.certificate_view, self.certificate_height
 
 
 class Evidence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Two statements of one signer, the smaller statement first: one record for each pair."""
+    """Two conflicting statements by one validator, sorted so that each pair has one encoding."""
 
     version: Annotated[int, Meta(ge=VERSION, le=VERSION)]
     chain: U64
@@ -66,16 +74,19 @@ class Evidence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     kind: Annotated[int, Meta(ge=0, le=4)]
     view: Annotated[View, Meta(ge=0, le=2**63 - 1)]
     height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
-    """0 for view changes and new views."""
+    """The block height, or 0 for view changes and new views."""
     first: Said
     second: Said
 
     @property
     def sentence(self) -> str:
-        """For people."""
+        """A human-readable description of the equivocation."""
         at = f" at height {self.height}" if self.kind in _OF_A_BLOCK else ""
         what = Kind(self.kind).name.replace("_", "-")
-        return f"member {self.signer} signed two different {what} statements in view {self.view}{at} of epoch {self.epoch}"
+        return (
+            f"validator {self.signer} signed two different {what} statements in view "
+            f"{self.view}{at} of epoch {self.epoch}"
+        )
 
 
 EVIDENCE: Final = Codec(Evidence, bytes_max=1024)
@@ -84,43 +95,47 @@ _NOTHING: Final = bytes(32)
 
 
 def about_block(link: Link, parent_link: Link, signature: bytes) -> Said:
-    """A proposal or a vote."""
+    """Build the evidence statement for a proposal or a vote."""
     return Said(link, parent_link, 0, 0, 0, signature)
 
 
 def about_view(phase: int, view: int, height: int, link: bytes, signature: bytes) -> Said:
-    """A view change and the certificate that it shows: zeros for none."""
+    """Build the evidence statement for a view change. Pass zeros if it has no certificate."""
     return Said(link, _NOTHING, phase, view, height, signature)
 
 
 def about_changes(digest: bytes, signature: bytes) -> Said:
-    """A new view."""
+    """Build the evidence statement for a new-view message."""
     return Said(digest, _NOTHING, 0, 0, 0, signature)
 
 
 def sorted_pair(one: Said, other: Said) -> tuple[Said, Said]:
-    """In the order of a record."""
+    """Return two statements in the canonical order that `Evidence` requires."""
     return (one, other) if one.statement <= other.statement else (other, one)
 
 
 def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify: Verify) -> None:
-    """`Refused(BAD_PROOF)` unless `key` signed both statements on this chain and they exclude each other.
+    """Raise `Refused` unless `key` signed both statements on this chain and they conflict.
 
-    `key`: the 32-byte Ed25519 vote key of the signer in the evidence's epoch.
+    `key` is the signer's 32-byte Ed25519 vote key in the evidence's epoch.
     """
     if (evidence.chain, evidence.lane) != (chain, lane):
-        raise Refused(RejectReason.WRONG_CHAIN, "the evidence is about another network")
+        raise Refused(RejectReason.WRONG_CHAIN, "the evidence belongs to a different network")
     first, second = evidence.first, evidence.second
     if not first.statement < second.statement:
-        raise Refused(RejectReason.BAD_PROOF, "the statements do not differ, or stand in the wrong order")  # fmt: skip
+        raise Refused(RejectReason.BAD_PROOF, "the statements are identical or in the wrong order")  # fmt: skip
     for said in (first, second):
         _check_form(evidence, said)
         if not verify(key, signed_bytes(evidence, said), said.signature):
-            raise Refused(RejectReason.BAD_PROOF, f"a signature is not member {evidence.signer}'s")
+            raise Refused(
+                RejectReason.BAD_PROOF, f"a signature was not made by validator {evidence.signer}"
+            )
 
 
 def _check_form(evidence: Evidence, said: Said) -> None:
-    """Fields that the kind does not have are zero: one text for each fact."""
+    """Check that the fields unused by this message type are zero, so that the encoding is
+    unique.
+    """
     of_block = evidence.kind in _OF_A_BLOCK
     spare = (said.certificate_phase, said.certificate_view, said.certificate_height)
     faulty = (
@@ -129,7 +144,9 @@ def _check_form(evidence: Evidence, said: Said) -> None:
         or (said.certificate_phase == 0 and evidence.kind == Kind.VIEW_CHANGE and _shows(said))
     )
     if faulty:
-        raise Refused(RejectReason.BAD_PROOF, "a field is set that the kind does not have")
+        raise Refused(
+            RejectReason.BAD_PROOF, "the evidence sets a field that its message type does not use"
+        )
 
 
 def _shows(said: Said) -> bool:
@@ -137,7 +154,7 @@ def _shows(said: Said) -> bool:
 
 
 def signed_bytes(evidence: Evidence, said: Said) -> bytes:
-    """What the signer of one of the two has signed."""
+    """Return the bytes that were signed for one of the evidence's two statements."""
     place = evidence.chain, evidence.lane, evidence.epoch, evidence.view
     return statement_bytes(Kind(evidence.kind), place, evidence.height, said)
 
@@ -145,7 +162,10 @@ def signed_bytes(evidence: Evidence, said: Said) -> bytes:
 def statement_bytes(
     kind: Kind, place: tuple[int, int, Epoch, View], height: Height, said: Said
 ) -> bytes:
-    """The layout that was signed (docs/formats.md, section 7). `place`: chain, lane, epoch, view."""
+    """Return a statement's signed bytes (docs/formats.md, section 7).
+
+    `place` is (chain, lane, epoch, view).
+    """
     link, parent = Link(said.link), Link(said.parent_link)
     match kind:
         case Kind.PROPOSAL:
@@ -164,15 +184,21 @@ def statement_bytes(
 def verify_evidence(
     evidence: Evidence, members: MemberSet, chain: int, lane: int, verify: Verify
 ) -> None:
-    """Check that the evidence convicts a member of this set. `Refused` says why it does not."""
+    """Raise `Refused` unless the evidence proves equivocation by a validator in `members`."""
     if members.engine != "pbft":
-        raise Refused(RejectReason.BAD_PROOF, "Raft's members only crash: there is no evidence")
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            "equivocation evidence does not apply to Raft, which assumes only crash faults",
+        )
     if members.epoch != evidence.epoch:
         raise Refused(
             RejectReason.BAD_PROOF,
-            f"it is about epoch {evidence.epoch}, these are the members of {members.epoch}",
+            f"the evidence is for epoch {evidence.epoch}, but the validator set is for epoch "
+            f"{members.epoch}",
         )
     key = members.vote_keys.get(evidence.signer)
     if key is None:
-        raise Refused(RejectReason.BAD_PROOF, f"{evidence.signer} is no member of that epoch")
+        raise Refused(
+            RejectReason.BAD_PROOF, f"node {evidence.signer} is not a validator in that epoch"
+        )
     check_evidence(evidence, chain, lane, key, verify)

@@ -1,8 +1,9 @@
-"""Evidence as a file: what a member signed twice, and the member sets that lead from the genesis document to its epoch.
+"""The file format for equivocation evidence, verifiable with only the genesis document.
 
-Decided here: the one text of the file, and an outsider's verdict from the genesis document alone. A chain of steps as in a receipt says
-who held which number and which vote key in that epoch; nothing else does, so a number means somebody only within its epoch.
-Not here: which two statements convict (`evidence`), the walk along the steps (`verify`).
+As in a receipt, the file includes the validator set changes from genesis to the evidence's epoch.
+They establish which validator had the signer's id and vote key in that epoch; an id has no meaning
+without them. The conflict rules are in `tallystick.network.proofs.evidence`, and
+`tallystick.network.proofs.verify` checks the changes.
 """
 
 from typing import Annotated, Any, Final
@@ -27,20 +28,21 @@ FORMAT: Final = "tallystick/evidence"
 
 
 class EvidenceFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Evidence, complete."""
+    """Equivocation evidence with the validator set changes needed to verify it."""
 
     evidence: Evidence
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """From genesis to the evidence's epoch, one step for each change of members; empty in epoch 0."""
+    """The validator set changes from genesis to the evidence's epoch. Empty in epoch 0."""
 
 
 EVIDENCE_FILE: Final = Codec(EvidenceFile, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
 def convict(file: EvidenceFile, genesis: Genesis) -> Verdict:
-    """Check against the genesis document that a member of that epoch signed both statements.
+    """Verify offline that a validator signed both conflicting statements.
 
-    The verdict is as reliable as a receipt's: only a quorum that certifies a false change of members could accuse somebody else.
+    The result is as reliable as a receipt: only a quorum that certifies a false validator set
+    change could frame an innocent validator.
     """
     verifier, evidence = Verifier(genesis), file.evidence
 
@@ -52,44 +54,52 @@ def convict(file: EvidenceFile, genesis: Genesis) -> Verdict:
 
 
 def name_of(file: EvidenceFile, genesis: Genesis) -> str:
-    """What the signer was called in its epoch. Only of a file that `convict` has verified."""
+    """Return the signer's name in the evidence's epoch. Call this only after `convict` has
+    succeeded.
+    """
     listed = file.epochs[-1].members.members if file.epochs else genesis.members
     return next(member.name for member in listed if member.id == file.evidence.signer)
 
 
 def evidence_to_document(file: EvidenceFile) -> dict[str, Any]:
-    """JSON by field names; bytes in hex, the kind by name, and `epochs` last where there are any."""
+    """Convert evidence to a JSON object, with hex bytes, the kind by name, and any `epochs`
+    last.
+    """
     evidence = file.evidence
     written = {"format": FORMAT} | to_document(evidence) | {"kind": Kind(evidence.kind).name}
     return written | ({"epochs": to_document(file)["epochs"]} if file.epochs else {})
 
 
 def evidence_from_document(document: object) -> EvidenceFile:
-    """The inverse of `evidence_to_document`, as strict as for a receipt, or `Refused`."""
+    """Parse evidence from its canonical JSON object, or raise `Refused`."""
     if not isinstance(document, dict) or document.get("format") != FORMAT:
-        raise Refused(RejectReason.MALFORMED, f"the document is not a {FORMAT}")
+        raise Refused(RejectReason.MALFORMED, f"the document's format is not {FORMAT}")
     fields = {name: value for name, value in document.items() if name != "format"}
     numbers = {kind.name: kind.value for kind in Kind}
     name = fields.get("kind")
     if not isinstance(name, str) or name not in numbers:
-        raise Refused(RejectReason.MALFORMED, "kind: not a known name")
+        raise Refused(RejectReason.MALFORMED, "kind: unknown name")
     fields["kind"] = numbers[name]
     epochs = fields.pop("epochs", [])
     if "epochs" in document and epochs == []:
-        raise Refused(RejectReason.NON_CANONICAL, "epochs: stands there only where there are any")
+        raise Refused(RejectReason.NON_CANONICAL, "epochs: must be omitted when empty")
     return from_document(EvidenceFile, EVIDENCE_FILE, {"evidence": fields, "epochs": epochs})
 
 
 def evidence_from_bytes(data: bytes) -> EvidenceFile:
-    """The evidence of a file, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL. White space is free, nothing else is."""
+    """Parse an evidence file, which must be canonical apart from whitespace.
+
+    Raises `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL.
+    """
     file = evidence_from_document(document_of(data))
     if msgspec.json.format(data, indent=-1) != msgspec.json.encode(evidence_to_document(file)):
         raise Refused(
-            RejectReason.NON_CANONICAL, "a key stands twice or out of order, or a text is escaped"
+            RejectReason.NON_CANONICAL,
+            "the JSON has duplicate or reordered keys, or unnecessary escapes",
         )
     return file
 
 
 def evidence_to_bytes(file: EvidenceFile) -> bytes:
-    """The file."""
+    """Serialize evidence as an indented JSON file."""
     return msgspec.json.format(msgspec.json.encode(evidence_to_document(file)), indent=2) + b"\n"

@@ -1,9 +1,12 @@
-"""What AML rules saw of one payment, shown beside its receipt: the outcome itself holds a blinded commitment only.
+"""AML findings that accompany a receipt, while the outcome holds only a blinded commitment to them.
 
-A finding of version 1 stands in the outcome, so that a payee's receipt shows the payer's totals. From version 2 on the payer's bank
-and the supervisor get the findings with the receipt, and anybody can take them out again. What a rule saw can be guessed (a sum,
-a count), so the commitment covers random-looking bytes, too.
-Not here: what the rules decide (`contracts.aml`), who may see findings (`node.api`, `node.books.seeing`).
+In version 1, findings are part of the outcome, so a payee's receipt reveals the payer's totals.
+From version 2, only the payer's bank and the supervisor receive the findings, and any holder can
+remove them from a receipt. The observed values (sums, counts) could be guessed, so the commitment
+includes a blinding value.
+
+The rules are in `tallystick.contracts.aml`. Access control is in `tallystick.node.api` and
+`tallystick.node.books.seeing`.
 """
 
 from collections.abc import Sequence
@@ -17,54 +20,54 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.hashing import leaf_hashes
 
 FINDINGS_MAX: Final = 64
-"""Findings on one payment: every rule has one for each of its windows."""
+"""The maximum findings per payment. A rule produces one for each period that it examines."""
 
 RULE_MAX: Final = 999
-"""Numbers of rules, of which genesis documents know the first 30."""
+"""The highest AML rule number. Genesis documents can use only the first 30."""
 
 BLIND_BYTES: Final = 16
 
 DECISIONS: Final = ("ALLOW", "REPORT", "HOLD", "REJECT")
-"""The names of what a rule decided; each stands at its number."""
+"""The names of the AML rule outcomes, indexed by their number."""
 
 DAY_S: Final = 86_400
 EVER_S: Final = 2**32 - 1
-"""A window that begins when the account was opened."""
+"""The `window_s` value for a rule that looks back to the opening of the account."""
 
 
 class Unit(IntEnum):
-    """What the numbers of a finding count."""
+    """The unit of the numbers in an AML finding."""
 
     MINOR = 0
     """Minor units of the payment's asset."""
     COUNT = 1
-    """Payments, accounts, approvals: whatever the rule counts."""
+    """A count, for example of payments, accounts or approvals."""
     BASIS_POINTS = 2
-    """A share or a score: 10,000 is the whole."""
+    """A ratio or score, where 10,000 is 100%."""
     SECONDS = 3
-    """An age, or the time since something happened."""
+    """A duration, such as an age or the time since an event."""
 
 
 class Finding2(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One AML rule's decision about a payment over one window. A rule that looks at several windows has a finding for each."""
+    """The result of one AML rule for one payment and one look-back period (version 2)."""
 
     rule: Annotated[int, Meta(ge=1, le=RULE_MAX)]
     version: U64
-    """0: no such rule is set for this asset and tier."""
+    """The rule's version, or 0 if the rule is not set for this asset and tier."""
     outcome: Annotated[int, Meta(ge=0, le=3)]
-    """The place of its name in `DECISIONS`."""
+    """The rule's outcome, as an index into `DECISIONS`."""
     unit: Annotated[int, Meta(ge=0, lt=256)]
-    """A `Unit`, or one of a later release."""
+    """A `Unit` value, possibly from a later release."""
     window_s: Annotated[int, Meta(ge=0, lt=2**32)]
-    """How far back the rule looked, in seconds; 0 if at this payment alone, `EVER_S` if as far as there is anything."""
+    """The look-back period in seconds: 0 for this payment alone, or `EVER_S` for all history."""
     observed: U64
     threshold: U64
     headroom: U64
-    """What the rule still allows after this decision."""
+    """The remaining allowance under this rule after the payment."""
 
 
 class ShownFindings(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Everything that the commitment of one outcome covers."""
+    """A payment's AML findings and blinding value, which together open the outcome's commitment."""
 
     version: Annotated[int, Meta(ge=1, le=1)]
     blind: Annotated[bytes, Meta(min_length=BLIND_BYTES, max_length=BLIND_BYTES)]
@@ -75,15 +78,15 @@ SHOWN_FINDINGS: Final = Codec(ShownFindings, bytes_max=8_192)
 
 
 def blinds_for(seeds_and_digests: Sequence[bytes]) -> list[bytes]:
-    """The 16 bytes that blind the findings on each transaction, from the seed of the account that sent it ‖ the transaction's digest."""
+    """Derive a 16-byte blinding value from each (sender's account seed ‖ transaction digest)."""
     return [hashed[:BLIND_BYTES] for hashed in leaf_hashes(seeds_and_digests)]
 
 
 def fits(shown: ShownFindings, findings_hash: bytes) -> bool:
-    """Whether these are the findings that an outcome commits to."""
+    """Return whether `shown` matches the findings commitment of an outcome."""
     return commitments_to([SHOWN_FINDINGS.encode(shown)]) == [findings_hash]
 
 
 def commitments_to(shown: Sequence[bytes]) -> list[bytes]:
-    """For each encoded `ShownFindings` the 32 bytes that stand in the outcome."""
+    """Return the 32-byte commitment to each encoded `ShownFindings`."""
     return leaf_hashes(shown)

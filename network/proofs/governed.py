@@ -1,8 +1,12 @@
-"""What people decide while a network runs, as its records hold it: limits, tiers and roles, each with who signed it and since when.
+"""The state records for governed settings: AML limits, tiers, roles and reviewers.
 
-A change names the digest of every value that it replaces (`replaced`). The digest covers the height and the change that set the value, so a
-value that went away and came back is another one, and a change that was signed against the first no longer fits.
-Decided here: the bytes. Not here: who may change what (`contracts.changes`), what a limit does to a payment (`contracts.aml`).
+Each record stores who signed the change and at which height. A change must include the digest of
+every value that it replaces (`replaced`). The digest covers the height and the transaction that set
+the value, so a value that is modified and then restored gets a new digest, and older changes become
+stale.
+
+Permissions are enforced in `tallystick.contracts.changes`, and limits are applied in
+`tallystick.contracts.aml`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,41 +33,43 @@ ASSETS_KEY: Final = b"assets"
 LIFE_KEY: Final = b"life"
 
 LIMITS_MAX: Final = 1_000
-"""Entries of the record `rules`, as in genesis: 64 assets, 4 tiers and 3 rules are 768."""
+"""The maximum entries in the `rules` record, as in genesis. 64 assets × 4 tiers × 3 rules is
+768.
+"""
 
 SCORE_MAX: Final = 10_000
 """The highest fraud score, in basis points."""
 SCORES_OFF: Final = SCORE_MAX + 1
-"""The limit of rule R28 that asks for no scores."""
+"""The limit value that disables the fraud score rule (R28)."""
 SCORE_WITHIN_MS_MAX: Final = 50
-"""How long a rule may have nodes wait for a score."""
+"""The longest time that rule R28 can make nodes wait for a fraud score."""
 
 GOVERNOR: Final = "governor"
-"""Gives all roles away, this one too, adds assets, changes the members and raises the level."""
+"""The role that assigns all roles, adds assets, changes validators and upgrades the protocol."""
 COMPLIANCE: Final = "compliance"
-"""Decides limits and tiers."""
+"""The role that sets AML limits and account tiers."""
 SUCCESSOR: Final = "successor"
-"""May become the governor after a time without a sign of life."""
+"""The role that can take over as governor after a period of governor inactivity."""
 SERVICES: Final = {
     Subject.SCREENING: "screening",
     Subject.SCORE: "score",
     Subject.TRAVEL_RULE: "travel-rule",
     Subject.DUE_DILIGENCE: "due-diligence",
 }
-"""The role of the service that is approved to say something about payments, by subject."""
+"""The role that authorizes attestations for each subject."""
 
 ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR, *SERVICES.values())
 
 _REPLACES: Final = Tag(b"tallystick/replaces")
 
 Account = Annotated[bytes, Meta(max_length=20)]
-"""Whose keys signed the change; empty for what stands since genesis."""
+"""The account that signed a change. Empty for values from genesis."""
 Id = Annotated[bytes, Meta(max_length=32)]
-"""The change's own id: with the account it names the receipt that shows the signatures."""
+"""The id of a change. Together with the account, it identifies the receipt with the signatures."""
 
 
 class FirstLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One version of one limit, as genesis sets it."""
+    """One version of an AML limit in the genesis format, without a signer."""
 
     rule: Annotated[int, Meta(ge=1, le=30)]
     version: Annotated[int, Meta(ge=1, lt=2**32)]
@@ -74,47 +80,51 @@ class FirstLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class Limit(FirstLimit, frozen=True):
-    """One version of one limit, and who signed it."""
+    """One version of an AML limit, with the account and transaction id that set it."""
 
     account: Account = b""
     id: Id = b""
 
 
 class FirstLimits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `rules` until the first change of a limit."""
+    """The `rules` record in its genesis format, used until a limit is first changed."""
 
     format: Literal[1]
     entries: Annotated[tuple[FirstLimit, ...], Meta(max_length=LIMITS_MAX)]
 
 
 class LimitsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `rules` from the first change on: entries by ascending rule, asset, tier and version."""
+    """The `rules` record after the first change, sorted by rule, asset, tier and version."""
 
     format: Literal[2]
     entries: Annotated[tuple[Limit, ...], Meta(max_length=LIMITS_MAX)]
 
 
 class ScoreRule(Struct, frozen=True, gc=False):
-    """What a limit of rule R28 says. Its parts are decimal digits of the limit, `MMNHSSSSS`, so that they are signed and changed as one."""
+    """The settings of the fraud score rule (R28).
+
+    They are packed into the limit's decimal digits as `MMNHSSSSS`, so that they are signed and
+    changed together.
+    """
 
     high_points: int
-    """`SSSSS`: from so many basis points on a score is high."""
+    """`SSSSS`: the threshold in basis points at which a score counts as high."""
     high_waits: bool = True
-    """`H`: a payment with a high score waits for a person; else the score is only noted."""
+    """`H`: whether a payment with a high score is held for review, or only reported."""
     none_waits: bool = False
-    """`N`: a payment without a score waits for a person; else it passes."""
+    """`N`: whether a payment without a score is held for review, or allowed."""
     within_ms: int = SCORE_WITHIN_MS_MAX
-    """`MM`: how long a node waits for the service. Nodes keep to it, and no block depends on it."""
+    """`MM`: how long a node waits for a score. This does not affect block validity."""
 
     @property
     def limit(self) -> int:
-        """The number that a change and the record `rules` have for this rule."""
+        """The settings packed into one integer, as stored in a change and in the `rules` record."""
         choices = self.within_ms * 100 + self.none_waits * 10 + self.high_waits
         return choices * 100_000 + self.high_points
 
     @classmethod
     def of(cls, limit: int) -> "ScoreRule | None":
-        """Return what a limit says. None for `SCORES_OFF`, and for a number that is no such rule."""
+        """Unpack a limit value. Returns None for `SCORES_OFF` and for invalid values."""
         choices, points = divmod(limit, 100_000)
         within_ms, none, high = choices // 100, choices // 10 % 10, choices % 10
         if points > SCORE_MAX or max(none, high) > 1 or within_ms > SCORE_WITHIN_MS_MAX:
@@ -123,8 +133,10 @@ class ScoreRule(Struct, frozen=True, gc=False):
 
 
 class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `tier/` ‖ account: who changed the account's tier last. The tier that counts stands in the account's own record. There is
-    none while the account has the tier that it was opened with."""
+    """The record `tier/` ‖ account, which stores who last changed the account's tier.
+
+    It exists only after a tier change. The effective tier is in the account's own record.
+    """
 
     format: Literal[1]
     tier: Annotated[int, Meta(ge=0, le=3)]
@@ -134,19 +146,23 @@ class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `role/` ‖ name: the account that holds the role."""
+    """The record `role/` ‖ name, which stores the account that holds the role."""
 
     format: Literal[1]
     holder: Bytes20
     after_ms: TimeMs
-    """Of the successor: how long the governor must have given no sign of life. 0 for every other role."""
+    """For the successor role, how long the governor must be inactive before a takeover. Otherwise
+    0.
+    """
     height: Height
     account: Account
     id: Id
 
 
 class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `appointed/` ‖ u32 of a bank: who decides about its payments that wait, beside its root account."""
+    """The record `appointed/` ‖ bank id (u32), which lists the reviewers that the bank
+    appointed.
+    """
 
     format: Literal[1]
     deciders: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.DECIDERS_MAX)]
@@ -156,20 +172,20 @@ class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fie
     id: Id
 
     def needs_two(self, asset: str, amount_minor: int) -> bool:
-        """Return True if two must let such a payment go."""
+        """Return whether releasing a payment of this asset and amount requires dual approval."""
         above = {each.asset: each.amount_minor for each in self.two_above}
         return bool(above) and amount_minor > above.get(asset, 0)
 
 
 class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `assets`: codes of the assets that changes have added to those of genesis, ascending."""
+    """The `assets` record, which lists the codes of the assets added since genesis, sorted."""
 
     format: Literal[1]
     codes: Annotated[tuple[AssetCode, ...], Meta(max_length=bounds.ASSETS_MAX)]
 
 
 class LifeRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `life`: the time of the last block in which the governor decided something."""
+    """The `life` record, which stores the block time of the governor's most recent activity."""
 
     format: Literal[1]
     time_ms: TimeMs
@@ -177,7 +193,7 @@ class LifeRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 FIRST_LIMITS: Final = Codec(FirstLimits, bytes_max=65_536)
 LIMITS: Final = Codec(LimitsRecord, bytes_max=131_072)
-"""The longest entries have 110 bytes."""
+"""The codec for the `rules` record. An entry has at most 110 bytes."""
 TIER: Final = Codec(TierRecord, bytes_max=128)
 ROLE: Final = Codec(RoleRecord, bytes_max=128)
 APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
@@ -194,12 +210,14 @@ def role_key(role: str) -> bytes:
 
 
 def appointment_key(participant: int) -> bytes:
-    """Return the key of the record that says who decides for a bank."""
+    """Return the state key of a bank's reviewer appointment."""
     return APPOINTED + participant.to_bytes(4, "big")
 
 
 def limits_in(record: bytes | None) -> tuple[Limit, ...]:
-    """Return the entries of the record `rules`, in either format; none without a record. `Refused` for other bytes."""
+    """Decode a `rules` record in either format. None gives no limits; invalid bytes raise
+    `Refused`.
+    """
     if record is None:
         return ()
     if record[1:2] == b"\x02":
@@ -212,7 +230,7 @@ def _fields(entry: FirstLimit) -> tuple[int, int, int, str, int, int]:
 
 
 def latest(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
-    """Return the latest decision about each limit, by rule, asset and tier; it may hold only from a later height on."""
+    """Return the newest version of each limit by (rule, asset, tier), even if not yet in force."""
     return {
         (each.rule, each.asset, each.tier): each
         for each in sorted(limits, key=lambda each: each.version)
@@ -220,12 +238,15 @@ def latest(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
 
 
 def in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
-    """Return the limits that count in a block of this height: of each the latest version whose height has come."""
+    """Return the limits in force at `height`: the newest activated version of each."""
     return tuple(latest(each for each in limits if each.from_height <= height).values())
 
 
 def limits_after(limits: Iterable[Limit], change: Change, height: int) -> tuple[Limit, ...]:
-    """Return the limits with those of a change that settled at `height`, without any that can never hold again; in the record's order."""
+    """Apply a change that settled at `height`, and return the resulting limits in record order.
+
+    Versions that can never be in force again are dropped.
+    """
     limits = tuple(limits)
     now, fresh = latest(limits), []
     for each in change.limits:
@@ -243,7 +264,9 @@ def _place(limit: Limit) -> tuple[int, str, int, int]:
 
 
 def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
-    """Yield each limit that holds in some block from `next_height` on. The latest version of each comes first."""
+    """Yield the limits that are in force at or after `next_height`. Input is newest version
+    first.
+    """
     of, earliest = None, 0
     for each in limits:
         begins = max(each.from_height, next_height)
@@ -253,7 +276,9 @@ def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
 
 
 def replaced(value: Limit | TierRecord | RoleRecord | AppointmentRecord | None) -> bytes:
-    """Return the digest by which a change names the value that it replaces: 32 bytes, zeros for none."""
+    """Return the 32-byte digest that a change must include to replace `value`, or zeros for
+    None.
+    """
     if value is None:
         return ZERO
     return _REPLACES.hash(_CODECS[type(value)].encode(value))

@@ -1,8 +1,8 @@
-"""The members of an epoch with their keys, and how many of them make a quorum.
+"""The validator set of an epoch, with its keys and quorum size.
 
-Epoch 0 is the genesis document's; the block that closes an epoch names the next one's set. Two entries with one id or one vote key would let one member count
-twice, so such a document is refused.
-Not here: whether a certificate is a quorum's (`certificates`).
+The genesis document defines epoch 0, and the last block of each epoch commits to the next set.
+Duplicate ids or vote keys are rejected, because they would let one validator count twice.
+Certificates are verified in `tallystick.network.proofs.certificates`.
 """
 
 from dataclasses import dataclass, field
@@ -17,24 +17,24 @@ from tallystick.network.wire.reasons import RejectReason
 
 @dataclass(frozen=True, slots=True)
 class MemberSet:
-    """The members of one epoch."""
+    """The validator set of one epoch, with its quorum size and fault tolerance."""
 
     epoch: Epoch
     vote_keys: dict[NodeId, bytes]
-    """NodeId → 32-byte Ed25519 public key. Not to be changed."""
+    """Each validator's 32-byte Ed25519 public key. Do not modify."""
     engine: EngineName = "pbft"
     checkpoint_keys: dict[NodeId, bytes] = field(default_factory=dict)
-    """NodeId → 48-byte BLS12-381 key: of every member, or of none. Not to be changed."""
+    """Each validator's 48-byte BLS12-381 key, or empty without checkpoints. Do not modify."""
     ids: tuple[NodeId, ...] = field(init=False)
-    """Sorted."""
+    """The validator ids in ascending order."""
     quorum: int = field(init=False)
-    """PBFT: ⌈2n/3⌉ votes decide. Raft: a majority."""
+    """The number of votes in a quorum: ⌈2n/3⌉ under PBFT, or a majority under Raft."""
     faults: int = field(init=False)
-    """PBFT: ⌊(n-1)/3⌋ members may be arbitrary. Raft: ⌊(n-1)/2⌋ may be down, and none may lie."""
+    """The faults tolerated: ⌊(n-1)/3⌋ Byzantine under PBFT, or ⌊(n-1)/2⌋ crashes under Raft."""
 
     def __post_init__(self) -> None:
         if not self.vote_keys:
-            raise Refused(RejectReason.BAD_FIELD, "an epoch has no members")
+            raise Refused(RejectReason.BAD_FIELD, "the validator set is empty")
         if len(set(self.vote_keys.values())) != len(self.vote_keys):
             raise Refused(RejectReason.BAD_FIELD, "two members share a vote key")
         object.__setattr__(self, "ids", tuple(sorted(self.vote_keys)))
@@ -44,7 +44,7 @@ class MemberSet:
 
     @classmethod
     def from_genesis(cls, genesis: Genesis) -> "MemberSet":
-        """The members of epoch 0, or `Refused(BAD_FIELD)`."""
+        """Build the validator set of epoch 0. Raises `Refused(BAD_FIELD)` if it is invalid."""
         vote_keys = {member.id: member.vote_key for member in genesis.members}
         if len(vote_keys) != len(genesis.members):
             raise Refused(RejectReason.BAD_FIELD, "two members share an id")
@@ -53,7 +53,9 @@ class MemberSet:
 
     @classmethod
     def of(cls, members: EpochMembers, engine: EngineName) -> "MemberSet":
-        """The members of a later epoch, or `Refused(BAD_FIELD)`."""
+        """Build the validator set of a later epoch. Raises `Refused(BAD_FIELD)` if it is
+        invalid.
+        """
         vote_keys = {member.id: member.vote_key for member in members.members}
         if len(vote_keys) != len(members.members):
             raise Refused(RejectReason.BAD_FIELD, "two members share an id")

@@ -1,8 +1,8 @@
-"""Merkle trees of RFC 6962 section 2.1, checked by the algorithms of RFC 9162 section 2.1.3 and 2.1.4.
+"""RFC 6962 Merkle trees (section 2.1), verified as in RFC 9162 sections 2.1.3 and 2.1.4.
 
-`Tree` is built once over a block's leaves; `Log` grows by one leaf at a time (the history of links).
-Decided here: hashing, paths, and what a verifier refuses. A consistency proof from size 0 is always refused.
-Not here: what the leaves mean. All functions take leaf *hashes*: `leaf_hash(data)` makes them.
+`Tree` is built once from a block's leaves. `Log` grows one leaf at a time and stores the history of
+block hashes. All functions take leaf *hashes*, which `leaf_hash` computes. A consistency proof from
+size 0 is always rejected.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,29 +13,29 @@ from tallystick.network.wire.faults import invariant
 from tallystick.network.wire.hashing import level_above
 
 EMPTY_ROOT: Final = sha256(b"").digest()
-"""Root of a tree without leaves."""
+"""The root hash of an empty tree."""
 
 SIZE_MAX: Final = 2**63 - 1
-"""Leaves of one tree: sizes and indices are u63 everywhere on the wire."""
+"""The maximum number of leaves. Sizes and indexes are 63-bit integers on the wire."""
 
 
 def leaf_hash(data: bytes) -> bytes:
-    """SHA-256(0x00 ‖ data)."""
+    """Return the RFC 6962 leaf hash, SHA-256(0x00 ‖ data)."""
     return sha256(b"\x00" + data).digest()
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
-    """SHA-256(0x01 ‖ left ‖ right), both 32 bytes."""
+    """Return the RFC 6962 hash of two 32-byte children, SHA-256(0x01 ‖ left ‖ right)."""
     return sha256(b"\x01" + left + right).digest()
 
 
 class Tree:
-    """A finished tree with every level kept, 64 bytes a leaf. Building costs one hash a leaf."""
+    """An immutable Merkle tree that stores every level. It costs 64 bytes and one hash per leaf."""
 
     __slots__ = ("_levels", "root", "size")
 
     def __init__(self, leaf_hashes: Sequence[bytes]) -> None:
-        """`leaf_hashes`: 32 bytes each, in order."""
+        """Build the tree from 32-byte leaf hashes, in order."""
         level = b"".join(leaf_hashes)
         self.size = len(leaf_hashes)
         invariant(len(level) == 32 * self.size, "a leaf hash is not 32 bytes", leaves=self.size)
@@ -46,15 +46,19 @@ class Tree:
         self.root = level or EMPTY_ROOT
 
     def path(self, index: int) -> tuple[bytes, ...]:
-        """Siblings from the leaf upwards. `index` must be below `size`."""
-        invariant(0 <= index < self.size, "no such leaf", index=index, size=self.size)
+        """Return the inclusion path of leaf `index`, from the leaf upwards."""
+        invariant(0 <= index < self.size, "leaf index out of range", index=index, size=self.size)
         return _siblings(self._levels[:-1], index)
 
     def paths(self, indexes: Sequence[int]) -> list[tuple[bytes, ...]]:
-        """`path` of each. Eight neighbours share all but three siblings: what they share is cut out once."""
+        """Return the inclusion paths of many leaves.
+
+        Groups of eight adjacent leaves share all but three siblings, so the shared part is computed
+        once.
+        """
         invariant(
             not indexes or (min(indexes) >= 0 and max(indexes) < self.size),
-            "no such leaf",
+            "leaf index out of range",
             size=self.size,
         )
         below, above = self._levels[:-1][:3], self._levels[:-1][3:]
@@ -69,18 +73,18 @@ class Tree:
 
 
 def _siblings(levels: Sequence[bytes], index: int) -> tuple[bytes, ...]:
-    """What stands beside the way up from node `index` of the lowest of these levels."""
+    """Return the sibling hashes on the path upwards from node `index` of the lowest level."""
     siblings = []
     for level in levels:
         at = 32 * (index ^ 1)
-        if at < len(level):  # the last node of an odd level rises without a sibling
+        if at < len(level):  # the last node of an odd-sized level has no sibling
             siblings.append(level[at : at + 32])
         index >>= 1
     return tuple(siblings)
 
 
 def root_of(leaf_hashes: Sequence[bytes]) -> bytes:
-    """The root alone, 32 bytes."""
+    """Return the 32-byte Merkle root of `leaf_hashes` without storing the tree."""
     level = b"".join(leaf_hashes)
     invariant(len(level) == 32 * len(leaf_hashes), "a leaf hash is not 32 bytes")
     while len(level) > 32:
@@ -89,24 +93,36 @@ def root_of(leaf_hashes: Sequence[bytes]) -> bytes:
 
 
 class Proving:
-    """Roots and proofs from complete subtrees, wherever those are: in memory (`Log`) or in tiles (`tiles.TileLog`)."""
+    """A base class that computes roots and proofs from the hashes of complete subtrees.
+
+    `Log` stores those hashes in memory, and `TileLog` reads them from tiles.
+    """
 
     __slots__ = ("size",)
     size: int
 
     def _node(self, depth: int, position: int) -> bytes:
-        """Root over leaves position·2^depth … (position+1)·2^depth - 1, all below `size`."""
+        """Return the root of the complete subtree of 2^depth leaves that starts at
+        position·2^depth.
+        """
         raise NotImplementedError
 
     def root(self, size: int | None = None) -> bytes:
-        """Root over the first `size` leaves, by default over all."""
+        """Return the root over the first `size` leaves, or over all leaves by default."""
         size = self.size if size is None else size
-        invariant(0 <= size <= self.size, "the log is not that long", size=size, have=self.size)
+        invariant(
+            0 <= size <= self.size,
+            "the requested size exceeds the log's size",
+            size=size,
+            have=self.size,
+        )
         return self._range(0, size)
 
     def path(self, index: int, size: int) -> tuple[bytes, ...]:
-        """Inclusion path, leaf upwards, of leaf `index` in the tree of the first `size` leaves."""
-        invariant(0 <= index < size <= self.size, "no such leaf", index=index, size=size)
+        """Return the inclusion path of leaf `index` in the tree of the first `size` leaves, leaf
+        upwards.
+        """
+        invariant(0 <= index < size <= self.size, "leaf index out of range", index=index, size=size)
         path = []
         start, end = 0, size
         while end - start > 1:
@@ -120,8 +136,16 @@ class Proving:
         return tuple(reversed(path))
 
     def consistency(self, size1: int, size2: int) -> tuple[bytes, ...]:
-        """PROOF(size1, D[size2]) of RFC 6962 section 2.1.2; 1 ≤ size1 ≤ size2 ≤ `size`."""
-        invariant(1 <= size1 <= size2 <= self.size, "no such proof", size1=size1, size2=size2)
+        """Return the consistency proof between two tree sizes (RFC 6962, section 2.1.2).
+
+        Requires 1 ≤ size1 ≤ size2 ≤ `size`.
+        """
+        invariant(
+            1 <= size1 <= size2 <= self.size,
+            "invalid tree sizes for a consistency proof",
+            size1=size1,
+            size2=size2,
+        )
         proof = []
         start, end, whole = 0, size2, True
         while size1 != end:
@@ -137,7 +161,10 @@ class Proving:
         return tuple(reversed(proof))
 
     def _range(self, start: int, end: int) -> bytes:
-        """Root over leaves start … end-1; `start` is a multiple of a power of two ≥ the width."""
+        """Return the root over leaves `start` to `end - 1`.
+
+        `start` must be a multiple of a power of two that is at least the range's width.
+        """
         root = b""
         for at, depth in reversed(_spans(start, end)):
             peak = self._node(depth, at >> depth)
@@ -146,10 +173,11 @@ class Proving:
 
 
 class Log(Proving):
-    """An append-only tree. Of every level only complete subtrees are stored, 64 bytes a leaf in all.
+    """An append-only Merkle tree that stores complete subtrees, at 64 bytes per leaf.
 
-    Appending costs one hash on average; roots, paths and consistency proofs of any size up to the
-    present one cost O(log n) hashes. It may have forgotten its first leaves: then it answers for sizes and leaves from `begin` on.
+    Appending costs one hash on average. Roots, paths and consistency proofs for any size up to the
+    current one cost O(log n) hashes. After pruning, only sizes and leaves from `begin` onwards are
+    available.
     """
 
     __slots__ = ("_levels", "_root", "begin")
@@ -157,7 +185,7 @@ class Log(Proving):
     def __init__(
         self, leaf_hashes: Iterable[bytes] = (), begin: int = 0, peaks: bytes = b""
     ) -> None:
-        """`peaks`: what stands for the first `begin` leaves, as `Log.peaks` gave it."""
+        """Create a log. `peaks` summarizes the first `begin` leaves, as returned by `Log.peaks`."""
         first = Peaks(begin, peaks)
         self._levels = [bytearray(first.at(depth)) for depth in range(max(1, begin.bit_length()))]
         self._root: bytes | None = None
@@ -166,7 +194,7 @@ class Log(Proving):
             self.append(leaf)
 
     def append(self, leaf: bytes) -> None:
-        """Add a leaf hash (32 bytes)."""
+        """Append a 32-byte leaf hash."""
         invariant(len(leaf) == 32, "a leaf hash is not 32 bytes", got=len(leaf))
         self._levels[0] += leaf
         self.size += 1
@@ -179,33 +207,44 @@ class Log(Proving):
             self._levels[depth] += sha256(b"\x01" + self._levels[depth - 1][-64:]).digest()
 
     def peaks(self, size: int) -> bytes:
-        """The roots of the complete subtrees that make up the first `size` leaves, joined, largest first."""
-        invariant(self.begin <= size <= self.size, "no such size", size=size)
+        """Return the concatenated roots of the complete subtrees of the first `size` leaves,
+        largest first.
+        """
+        invariant(self.begin <= size <= self.size, "tree size out of range", size=size)
         return b"".join([self._node(depth, at >> depth) for at, depth in _spans(0, size)])
 
     def forget(self, begin: int) -> None:
-        """Keep of the first `begin` leaves their peaks alone."""
-        invariant(self.begin <= begin <= self.size, "cannot begin there", begin=begin)
+        """Prune the first `begin` leaves, keeping only the roots of their complete subtrees."""
+        invariant(self.begin <= begin <= self.size, "pruning position out of range", begin=begin)
         for depth, level in enumerate(self._levels):
             del level[: 32 * (_kept_from(begin, depth) - _kept_from(self.begin, depth))]
         self.begin = begin
 
     def leaf(self, index: int) -> bytes:
-        """The leaf hash at `index`."""
-        invariant(self.begin <= index < self.size, "no such leaf", index=index, size=self.size)
+        """Return the leaf hash at `index`."""
+        invariant(
+            self.begin <= index < self.size, "leaf index out of range", index=index, size=self.size
+        )
         return self._node(0, index)
 
     def nodes(self, depth: int, start: int, count: int) -> bytes:
-        """`count` complete subtrees of 2^depth leaves from the one at `start` on, joined: a tile's content."""
+        """Return the concatenated roots of `count` subtrees of 2^depth leaves, from subtree
+        `start`.
+
+        This is the content of a tile.
+        """
         invariant(
-            start + count <= self.size >> depth, "no such subtrees", depth=depth, end=start + count
+            start + count <= self.size >> depth,
+            "the requested subtrees extend past the end of the log",
+            depth=depth,
+            end=start + count,
         )
         first = start - _kept_from(self.begin, depth)
-        invariant(first >= 0, "the log has forgotten that", depth=depth, start=start)
+        invariant(first >= 0, "the requested subtrees have been pruned", depth=depth, start=start)
         return bytes(self._levels[depth][32 * first : 32 * (first + count)])
 
     def root(self, size: int | None = None) -> bytes:
-        """Root over the first `size` leaves, by default over all."""
+        """Return the root over the first `size` leaves, or over all leaves by default."""
         if size is None or size == self.size:
             if self._root is None:
                 self._root = self._range(0, self.size)
@@ -213,7 +252,10 @@ class Log(Proving):
         return super().root(size)
 
     def root_with(self, pending: Sequence[bytes]) -> bytes:
-        """Root over all leaves and then `pending`, without appending: the pipeline's next blocks."""
+        """Return the root that the log would have after appending `pending`, without modifying it.
+
+        This is used for pipelined blocks that are not final yet.
+        """
         longer = _Peaks(self._node(depth, at >> depth) for at, depth in _spans(0, self.size))
         longer.size = self.size
         for leaf in pending:
@@ -225,35 +267,44 @@ class Log(Proving):
 
 
 def _kept_from(begin: int, depth: int) -> int:
-    """The first complete subtree of 2^depth leaves that a log from `begin` on still has: a peak, or the first above."""
+    """Return the index of the first subtree of 2^depth leaves that remains after pruning to
+    `begin`.
+    """
     return begin >> depth & ~1
 
 
 class Peaks:
-    """A tree that grows by runs of leaves and keeps its complete subtrees alone, 32 bytes for each bit of its size."""
+    """An append-only Merkle tree that stores only the roots of its maximal complete subtrees.
+
+    It needs 32 bytes for each set bit of its size.
+    """
 
     __slots__ = ("_at", "size")
 
     def __init__(self, size: int = 0, joined: bytes = b"") -> None:
-        """`joined`: what `joined()` gave at this size."""
-        invariant(len(joined) == 32 * size.bit_count(), "peaks of another size", size=size)
+        """Restore a tree of `size` leaves from the result of `joined()`."""
+        invariant(
+            len(joined) == 32 * size.bit_count(),
+            "the number of subtree roots does not match the tree size",
+            size=size,
+        )
         depths = [depth for depth in range(size.bit_length()) if size >> depth & 1]
         self._at = {
             depth: joined[32 * at : 32 * at + 32] for at, depth in enumerate(reversed(depths))
         }
-        """Depth → root of the one complete subtree of 2^depth leaves that stands beside no other."""
+        """The root of the maximal complete subtree of 2^depth leaves, by depth."""
         self.size = size
 
     def at(self, depth: int) -> bytes:
-        """The root of the subtree of 2^depth leaves; empty if there is none of that size."""
+        """Return the root of the subtree of 2^depth leaves, or empty bytes if there is none."""
         return self._at.get(depth, b"")
 
     def joined(self) -> bytes:
-        """The subtrees' roots, largest first."""
+        """Return the concatenated subtree roots, largest subtree first."""
         return b"".join([self._at[depth] for depth in sorted(self._at, reverse=True)])
 
     def extend(self, leaf_hashes: Sequence[bytes]) -> None:
-        """Add leaf hashes (32 bytes each), level by level: one hash a leaf."""
+        """Append 32-byte leaf hashes, at a cost of one hash per leaf."""
         level, depth = b"".join(leaf_hashes), 0
         invariant(len(level) == 32 * len(leaf_hashes), "a leaf hash is not 32 bytes")
         while level:
@@ -271,7 +322,7 @@ class Peaks:
 
 
 class _Peaks:
-    """The complete subtrees of a log, largest first, and nothing below them."""
+    """The roots of a log's maximal complete subtrees, largest first."""
 
     __slots__ = ("_peaks", "size")
 
@@ -293,12 +344,14 @@ class _Peaks:
 
 
 def _split(width: int) -> int:
-    """The largest power of two below `width` (≥ 2)."""
+    """Return the largest power of two that is less than `width`, which must be at least 2."""
     return 1 << ((width - 1).bit_length() - 1)
 
 
 def _spans(start: int, end: int) -> list[tuple[int, int]]:
-    """(first leaf, depth) of the complete subtrees that make up start … end-1, largest first."""
+    """Split leaves `start` to `end - 1` into complete subtrees as (first leaf, depth), largest
+    first.
+    """
     spans = []
     while start < end:
         depth = (end - start).bit_length() - 1
@@ -310,7 +363,7 @@ def _spans(start: int, end: int) -> list[tuple[int, int]]:
 def verify_inclusion(
     leaf: bytes, index: int, size: int, path: Sequence[bytes], root: bytes
 ) -> bool:
-    """Whether `leaf` (a leaf hash) stands at `index` under `root` (RFC 9162 section 2.1.3.2)."""
+    """Return whether `path` proves leaf hash `leaf` at `index` under `root` (RFC 9162, 2.1.3.2)."""
     if not (0 <= index < size <= SIZE_MAX and _are_hashes(leaf, root, *path)):
         return False
     node, last, hash_ = index, size - 1, leaf
@@ -328,11 +381,12 @@ def verify_inclusion(
 
 
 def root_of_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None:
-    """The root that `path` leads to from `leaf` (a leaf hash) at `index`; None if no tree has such a path.
+    """Compute the root from a leaf hash, its index and its path, or return None if the path is
+    invalid.
 
-    The size of the tree is not asked for: in every size in which leaf `index` has a path of this length,
-    siblings stand on the same sides. So an unsigned size could be false without being found out, and a
-    block's proof carries none. `verify_inclusion` is for sizes that are signed.
+    No tree size is needed, because the siblings are on the same sides in every tree where this leaf
+    has a path of this length. An unsigned size could therefore be wrong without being detected, so
+    block proofs do not include one. Use `verify_inclusion` when the size is signed.
     """
     if not (0 <= index <= SIZE_MAX and _are_hashes(leaf, *path)):
         return None
@@ -342,7 +396,7 @@ def root_of_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None
         if not node & 1 and node.bit_count() < left:
             hash_ = node_hash(hash_, sibling)
         elif node:
-            # On the right edge only left siblings remain: an even node there rises without one.
+            # On the right edge, only left siblings remain, and an even node moves up without one.
             node >>= (node & -node).bit_length() - 1
             hash_ = node_hash(sibling, hash_)
         else:
@@ -354,11 +408,14 @@ def root_of_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None
 def verify_consistency(
     size1: int, size2: int, root1: bytes, root2: bytes, proof: Sequence[bytes]
 ) -> bool:
-    """Whether the tree of `root1` is a prefix of the tree of `root2` (RFC 9162 section 2.1.4.2)."""
+    """Return whether the tree with `root1` is a prefix of the tree with `root2` (RFC 9162,
+    2.1.4.2).
+    """
     if not 1 <= size1 <= size2 <= SIZE_MAX:
         return False
     if size1 == size2:
-        return root1 == root2 and not proof  # nothing is hashed, so any two equal roots will do
+        # nothing is hashed, so the roots' length does not matter
+        return root1 == root2 and not proof
     if not _are_hashes(root1, root2, *proof):
         return False
     hashes = [root1, *proof] if size1 & (size1 - 1) == 0 else list(proof)

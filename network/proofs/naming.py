@@ -1,7 +1,9 @@
-"""What a payment names: the request that it pays, or the payment that it gives back. 32 bytes of what its payer has signed.
+"""The signed 32-byte field that links a payment to the request it pays or the payment it refunds.
 
-A request is named by its commitment, a hash. A refund names a place on the ledger, which every member can read, and 12 bytes that stand
-for the refund's own name. Not here: whether a refund is one, which the parties of both payments tell.
+A request is referenced by its commitment hash. A refund holds the original payment's ledger
+position, which every validator can read, and 12 bytes derived from the refund's own reference.
+Whether a payment really is a refund depends on the parties of both payments, and is not checked
+here.
 """
 
 from typing import Final
@@ -11,24 +13,26 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Transaction
 
 REFUND: Final = b"refund\x00\x00"
-"""Begins the name of a refund; a hash begins so once in 2**64."""
+"""The prefix of a refund reference. A hash has this prefix with probability 2**-64."""
 _HEIGHT_MAX: Final = 10**13 - 1
-"""Of a place as the books write it."""
+"""The largest height that the books service can represent in a position."""
 
 
 def named_by(transaction: Transaction) -> bytes:
-    """What the transaction names, empty for nothing."""
+    """Return the transaction's request or refund reference, or empty bytes if it has none."""
     root: bytes = getattr(transaction, "request", transaction.payload_root)
     return b"" if root == ZERO else root
 
 
 def refund_name(height: int, index: int, name12: bytes) -> bytes:
-    """The 32 bytes by which a refund names the payment at this place."""
+    """Return the 32-byte reference for a refund of the payment at `height` and `index`."""
     return REFUND + height.to_bytes(8, "big") + index.to_bytes(4, "big") + name12
 
 
 def refunded(named: bytes) -> tuple[int, int] | None:
-    """Height and index of the payment that is given back, None if these bytes name none."""
+    """Return the height and index of the refunded payment, or None if `named` is no refund
+    reference.
+    """
     if len(named) != 32 or not named.startswith(REFUND):
         return None
     height, index = int.from_bytes(named[8:16], "big"), int.from_bytes(named[16:20], "big")

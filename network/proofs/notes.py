@@ -1,9 +1,11 @@
-"""Signed notes and checkpoints of transparency logs, in the text that witnesses elsewhere read (C2SP signed-note, tlog-checkpoint
-and tlog-cosignature, v1).
+"""Transparency log checkpoints as signed notes, the text format that log witnesses use.
 
-A note is a text and lines of signatures; a log's checkpoint is a note of three lines: origin, tree size, root. Decided here: strict
-reading (one spelling, bounds), key ids, the Ed25519 line of a member and the cosignature/v1 of a witness. Not here: how many
-signatures suffice (`checkpoints`), tiles (`tiles`), the proof that a witness asks for before it signs.
+Implements C2SP signed-note, tlog-checkpoint and tlog-cosignature (v1). A note is a text followed by
+signature lines, and a checkpoint's text has three lines: origin, tree size and root. This module
+provides strict parsing, key ids, validators' Ed25519 signatures and witnesses' cosignatures.
+
+The quorum rule is in `tallystick.network.proofs.checkpoints`. Tiles and the consistency proofs that
+witnesses need are in `tallystick.network.proofs.tiles`.
 """
 
 import re
@@ -30,47 +32,47 @@ _SIZE: Final = re.compile(r"0|[1-9][0-9]{0,18}")
 
 @dataclass(frozen=True, slots=True)
 class NoteLine:
-    """One signature line."""
+    """One signature line of a signed note."""
 
     name: str
-    """Without spaces and plus signs."""
+    """The key's name, which contains no spaces or plus signs."""
     key_id: bytes
-    """4 bytes that help to find the key. Nothing relies on them."""
+    """A 4-byte hint for finding the key. Security does not depend on it."""
     signature: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class LogHead:
-    """What a checkpoint's text says. `root` is RFC 6962's over the first `size` leaves."""
+    """The content of a log checkpoint. `root` is the RFC 6962 root over the first `size` leaves."""
 
     origin: str
     size: int
     root: bytes
 
     def text(self) -> str:
-        """Three lines, each with its line feed: exactly what is signed."""
+        """Return the signed text: three lines, each ending in a newline."""
         return f"{self.origin}\n{self.size}\n{b64encode(self.root).decode()}\n"
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A checkpoint with its signatures, none of them checked."""
+    """A log checkpoint with its signature lines, not yet verified."""
 
     head: LogHead
     lines: tuple[NoteLine, ...]
 
     def text(self) -> str:
-        """The whole file."""
+        """Return the complete text of the note, including signatures."""
         return self.head.text() + "\n" + "".join(map(_line_text, self.lines))
 
 
 @dataclass(frozen=True, slots=True)
 class NoteKey:
-    """A key that somebody trusts, by the name under which it signs."""
+    """A trusted public key for signed notes, with the name under which it signs."""
 
     name: str
     key: bytes
-    """Ed25519, 32 bytes."""
+    """The 32-byte Ed25519 public key."""
     type: int = ED25519
 
     @property
@@ -78,31 +80,35 @@ class NoteKey:
         return key_id(self.name, self.type, self.key)
 
     def vkey(self) -> str:
-        """As witnesses and monitors are configured: name+id+base64(type ‖ key)."""
+        """Return the verifier key string for witnesses and monitors: name+id+base64(type ‖ key)."""
         return f"{self.name}+{self.id.hex()}+{b64encode(bytes([self.type]) + self.key).decode()}"
 
 
 def key_id(name: str, type_: int, key: bytes) -> bytes:
-    """4 bytes: SHA-256(name ‖ 0x0A ‖ type ‖ key), cut."""
+    """Return a note key's id: the first 4 bytes of SHA-256(name ‖ 0x0A ‖ type ‖ key)."""
     return sha256(name.encode() + b"\n" + bytes([type_]) + key).digest()[:4]
 
 
 def parse_vkey(text: str) -> NoteKey:
-    """The key that `NoteKey.vkey` wrote, or `Refused(MALFORMED)`."""
+    """Parse a verifier key string (see `NoteKey.vkey`), or raise `Refused(MALFORMED)`."""
     parts = text.split("+", 2)
     if len(parts) != 3 or not is_name(parts[0]):
-        raise Refused(RejectReason.MALFORMED, "a verifier key is name+id+base64")
+        raise Refused(RejectReason.MALFORMED, "a verifier key must have the form name+id+base64")
     raw = _base64(parts[2])
     if len(raw) != 33 or raw[0] not in (ED25519, COSIGNATURE_V1):
         raise Refused(RejectReason.MALFORMED, "the verifier key is not an Ed25519 key")
     key = NoteKey(parts[0], raw[1:], raw[0])
     if key.id.hex() != parts[1]:
-        raise Refused(RejectReason.MALFORMED, "the verifier key does not have its id")
+        raise Refused(
+            RejectReason.MALFORMED, "the verifier key's id does not match its name and key"
+        )
     return key
 
 
 def is_name(name: str) -> bool:
-    """Whether a key may have this name: not empty, without spaces, plus signs and control characters."""
+    """Return whether a key name is non-empty and has no spaces, plus signs or control
+    characters.
+    """
     return (
         name != ""
         and "+" not in name
@@ -111,24 +117,28 @@ def is_name(name: str) -> bool:
 
 
 def ed25519_line(key: NoteKey, signature: bytes) -> NoteLine:
-    """The line for a plain signature (64 bytes) over the text."""
+    """Build the signature line for a 64-byte Ed25519 signature of the note's text."""
     return NoteLine(key.name, key.id, signature)
 
 
 def cosignature_message(head: LogHead, time_s: int) -> bytes:
-    """What a witness signs: as of this second, this is the largest consistent tree of the log that it has seen."""
+    """Return the bytes that a log witness cosigns.
+
+    They state that, at `time_s`, this is the largest consistent tree that the witness has seen.
+    """
     return f"cosignature/v1\ntime {time_s}\n{head.text()}".encode()
 
 
 def cosignature_line(key: NoteKey, time_s: int, signature: bytes) -> NoteLine:
-    """The line of a witness; `signature` (64 bytes) is over `cosignature_message`."""
+    """Build a witness's signature line from a 64-byte signature of `cosignature_message`."""
     return NoteLine(key.name, key.id, time_s.to_bytes(8, "big") + signature)
 
 
 def verify_lines(note: Note, keys: Iterable[NoteKey]) -> list[NoteKey]:
-    """Those of `keys` that signed, each once, in their order. Lines of unknown keys are ignored, as the format demands.
+    """Return the keys that signed a note, in the order of `keys`.
 
-    `Refused(BAD_CERTIFICATE)` if a line that names a known key is not that key's: such a note is not to be trusted at all.
+    Lines from unknown keys are ignored, as the format requires. An invalid signature for a known
+    key raises `Refused(BAD_CERTIFICATE)`, because the whole note is then untrustworthy.
     """
     text = note.head.text().encode()
     signed: list[NoteKey] = []
@@ -138,7 +148,7 @@ def verify_lines(note: Note, keys: Iterable[NoteKey]) -> list[NoteKey]:
             if not _genuine(key, note.head, text, line.signature):
                 raise Refused(
                     RejectReason.BAD_CERTIFICATE,
-                    f"the line of {key.name} ({key.id.hex()}) is not genuine",
+                    f"the signature of {key.name} ({key.id.hex()}) is invalid",
                 )
         if lines:
             signed.append(key)
@@ -146,7 +156,9 @@ def verify_lines(note: Note, keys: Iterable[NoteKey]) -> list[NoteKey]:
 
 
 def cosigned_at_s(note: Note, witness: NoteKey) -> int | None:
-    """When a witness says that it cosigned (seconds of the epoch); None without a line of it. Its signature is not checked here."""
+    """Return the Unix time of a witness's cosignature without verifying it, or None if there is
+    none.
+    """
     for line in note.lines:
         if (line.name, line.key_id) == (witness.name, witness.id) and len(line.signature) == 72:
             return int.from_bytes(line.signature[:8], "big")
@@ -164,18 +176,21 @@ def _genuine(key: NoteKey, head: LogHead, text: bytes, signature: bytes) -> bool
 
 
 def parse_note(data: bytes) -> Note:
-    """The checkpoint of a file, or `Refused` with OVERSIZED or MALFORMED. Nothing is verified."""
+    """Parse a signed note without verifying it. Raises `Refused` with OVERSIZED or MALFORMED."""
     if len(data) > bounds.NOTE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.NOTE_BYTES_MAX)
     try:
         text = data.decode()
     except UnicodeDecodeError:
-        raise Refused(RejectReason.MALFORMED, "the note is not UTF-8") from None
+        raise Refused(RejectReason.MALFORMED, "the note is not valid UTF-8") from None
     if any(each < " " and each != "\n" for each in text):
-        raise Refused(RejectReason.MALFORMED, "the note has control characters")
+        raise Refused(RejectReason.MALFORMED, "the note contains control characters")
     body, blank, rest = text.rpartition("\n\n")
     if not blank or not rest.endswith("\n"):
-        raise Refused(RejectReason.MALFORMED, "the note has no signatures behind a blank line")
+        raise Refused(
+            RejectReason.MALFORMED,
+            "the note must end with a blank line followed by signature lines",
+        )
     lines = rest[:-1].split("\n")
     if len(lines) > bounds.NOTE_LINES_MAX:
         raise Refused(RejectReason.OVERSIZED, "the note has too many signatures")
@@ -183,16 +198,22 @@ def parse_note(data: bytes) -> Note:
 
 
 def parse_head(text: str) -> LogHead:
-    """The three lines of a checkpoint without extensions: ours have none, and no monitor could audit them."""
+    """Parse the three lines of a checkpoint.
+
+    Extension lines are rejected, because Tallystick writes none and monitors could not audit them.
+    """
     parts = text.split("\n")
     if len(parts) != 4 or parts[3]:
-        raise Refused(RejectReason.MALFORMED, "a checkpoint's text is origin, size and root")
+        raise Refused(
+            RejectReason.MALFORMED,
+            "a checkpoint must have exactly three lines: origin, size and root",
+        )
     origin, size, root = parts[:3]
     if not origin or _SIZE.fullmatch(size) is None or int(size) > SIZE_MAX:
-        raise Refused(RejectReason.MALFORMED, "a checkpoint's origin or size is not one")
+        raise Refused(RejectReason.MALFORMED, "the checkpoint's origin or size is invalid")
     hash_ = _base64(root)
     if len(hash_) != 32:
-        raise Refused(RejectReason.MALFORMED, "a checkpoint's root is not 32 bytes")
+        raise Refused(RejectReason.MALFORMED, "the checkpoint's root must be 32 bytes")
     return LogHead(origin, int(size), hash_)
 
 
@@ -203,7 +224,10 @@ def _line_text(line: NoteLine) -> str:
 def _parse_line(text: str) -> NoteLine:
     name, space, encoded = text.removeprefix(_DASH).partition(" ")
     if not text.startswith(_DASH) or not space or not is_name(name):
-        raise Refused(RejectReason.MALFORMED, "a signature line is dash, name, signature")
+        raise Refused(
+            RejectReason.MALFORMED,
+            "a signature line must consist of an em dash, a name and a signature",
+        )
     raw = _base64(encoded)
     if len(raw) < 5:
         raise Refused(RejectReason.MALFORMED, "a signature line is too short")
@@ -211,11 +235,13 @@ def _parse_line(text: str) -> NoteLine:
 
 
 def _base64(text: str) -> bytes:
-    """Standard base64 in its one spelling."""
+    """Decode standard base64, rejecting non-canonical encodings."""
     try:
         raw = b64decode(text, validate=True)
     except (Base64Error, ValueError):
-        raise Refused(RejectReason.MALFORMED, "not base64") from None
+        raise Refused(RejectReason.MALFORMED, "invalid base64") from None
     if b64encode(raw).decode() != text:
-        raise Refused(RejectReason.NON_CANONICAL, "base64 with other trailing bits")
+        raise Refused(
+            RejectReason.NON_CANONICAL, "non-canonical base64: the trailing bits must be zero"
+        )
     return raw

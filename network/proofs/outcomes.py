@@ -1,8 +1,9 @@
-"""Whether an outcome fits its transaction, and is one that a block can have: the last check of a receipt.
+"""The final check of a receipt: whether its outcome is consistent and matches its transaction.
 
-Decided here: which fields of an outcome agree with each other, in version 1 and in version 2, and which findings fit a
-commitment. In version 2 an outcome may name a kind, a reason or a cause of a later release: then only the rest is judged, and the sentence
-says so, since the members who signed it knew better. Not here: whether a quorum signed the outcome (`verify`).
+The checks cover outcome versions 1 and 2 and the findings commitment. A version 2 outcome may use a
+transaction type, reason or cause from a later release. In that case, only the known parts are
+checked, the rest is left to the validators that signed it, and the message says so. The quorum's
+signatures are verified in `tallystick.network.proofs.verify`.
 """
 
 from collections.abc import Sequence
@@ -37,16 +38,16 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.codec import kind_of
 
 UNAUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
-"""Reasons that are about the bytes alone: the payer's own transaction may still settle."""
+"""Reasons that reject only this copy of a transaction. A properly signed copy may still settle."""
 
 _CAUSES: Final = frozenset(Cause)
-_HOLD: Final = 2  # a finding's outcome; below it, 0 ALLOW and 1 REPORT let a payment settle
+_HOLD: Final = 2  # the HOLD outcome; ALLOW (0) and REPORT (1) let a payment settle
 
 
 def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
-    """Return a sentence that says the outcome, or raise `Refused(BAD_PROOF)` with what does not agree.
+    """Check a receipt's outcome and return a description of it, or raise `Refused(BAD_PROOF)`.
 
-    `transaction`: None if its kind came with a later release.
+    `transaction` is None if its type is from a later release.
     """
     outcome, header = receipt.outcome, receipt.block.header
     _check_version(receipt)
@@ -54,7 +55,7 @@ def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
         (outcome.lane, outcome.height) == (header.lane, header.height),
         "the outcome is of another lane or height",
     )
-    expect(outcome.status in tuple(Status), "the status is not known")
+    expect(outcome.status in tuple(Status), "the outcome has an unknown status")
     if transaction is not None:
         expect(outcome.kind == kind_of(transaction), "the outcome is about another kind")
         expect(outcome.account == transaction.account, "the outcome is about another account")
@@ -75,11 +76,14 @@ def _check_version(receipt: Receipt) -> None:
     expect(receipt.version == version, f"receipt version {receipt.version} is not known")
     expect(outcome.version == version, f"outcome version {outcome.version} is not known")
     if version == 1:
-        expect(outcome.cause == Cause.TRANSACTION, "the outcome was not caused by a transaction")
+        expect(
+            outcome.cause == Cause.TRANSACTION,
+            "a version 1 outcome must be caused by a transaction",
+        )
 
 
 def _check_waiting(transaction: Transaction, receipt: Receipt) -> None:
-    """Check that only a payment waits or has waited, and that none is settled after its own deadline."""
+    """Check that only payments are held or queued, and that none settles after its deadline."""
     outcome, time_ms = receipt.outcome, receipt.block.header.time_ms
     interim = outcome.status in INTERIM
     waits = isinstance(transaction, Payment if isinstance(outcome, Outcome2) else Transfer)
@@ -94,7 +98,7 @@ def _check_waiting(transaction: Transaction, receipt: Receipt) -> None:
 
 
 def _check_status(receipt: Receipt) -> None:
-    """Check status, finality, reason and findings against each other."""
+    """Check that the outcome's status, finality, reason and findings are consistent."""
     outcome = receipt.outcome
     interim = outcome.status in INTERIM
     reason = _reason(outcome)
@@ -115,12 +119,12 @@ def _check_status(receipt: Receipt) -> None:
 
 
 def _reason(outcome: Outcome) -> RejectReason | None:
-    """The reason that the outcome names. Version 1 is complete: no later release adds to it."""
+    """Return the outcome's reason. Only version 2 can have reasons from later releases."""
     return (reason_of if isinstance(outcome, Outcome2) else BY_NUMBER.get)(outcome.reason)
 
 
 def _findings(receipt: Receipt) -> Sequence[Finding | Finding2] | None:
-    """The findings on the payment; None if they are not shown."""
+    """Return the payment's AML findings, or None if the receipt withholds them."""
     outcome = receipt.outcome
     if not (isinstance(receipt, Receipt2) and isinstance(outcome, Outcome2)):
         return outcome.findings
@@ -133,7 +137,9 @@ def _findings(receipt: Receipt) -> Sequence[Finding | Finding2] | None:
 
 
 def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
-    """Check what moved: what was signed, if it settled, or a part of it, if a hold was posted; else nothing."""
+    """Check the moved amount: the signed amount if settled, a part for a posted hold, else
+    nothing.
+    """
     moved, fits = outcome.moved_minor, not outcome.moved_minor
     if outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
         signed = transaction.amount_minor
@@ -144,12 +150,15 @@ def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
 
 
 def ended_later(outcome: Outcome) -> bool:
-    """Whether an earlier block ordered the transaction, which has waited since."""
+    """Return whether the outcome resolves a payment that an earlier block ordered."""
     return isinstance(outcome, Outcome2) and outcome.cause != Cause.TRANSACTION
 
 
 def moved_in(outcome: Outcome) -> int | None:
-    """The minor units that a payment moved, None if the outcome does not say so: then it is what was signed, or nothing."""
+    """Return the minor units that an outcome records as moved, or None if it records none.
+
+    In that case, either the signed amount or nothing was moved.
+    """
     moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
     return moved[0] if moved else None
 

@@ -1,8 +1,8 @@
-"""Reads from the signed bytes what a transaction pays to whom, and compares it with what a caller expects.
+"""Extracts payment details from a signed transaction and compares them with the expected ones.
 
-Decided here: how people write accounts, payment ids and amounts, and when a payment is the expected one. A receipt that
-verifies is genuine, but it may be of another payment than its reader thinks.
-Not here: whether the bytes are the ledger's (`verify`).
+A receipt can be authentic and still belong to a different payment than the caller assumes. This
+module also parses the text forms of accounts, payment ids and amounts. Receipts are verified in
+`tallystick.network.proofs.verify`.
 """
 
 import re
@@ -26,22 +26,22 @@ from tallystick.network.wire.transactions.codec import decode, later_kind
 _UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
 _UETR_PAD: Final = bytes(16)
 REFERENCE_LENGTH_MAX: Final = 140
-"""Characters: what a payment message of ISO 20022 has room for."""
+"""The maximum length of a payment reference, in characters, as in ISO 20022 payment messages."""
 
 _REFERENCE_TAG: Final = Tag(b"tallystick/payment-reference")
 
 Account: TypeAlias = bytes | str
-"""20 bytes, or 40 hex digits."""
+"""An account id, as 20 bytes or 40 hex digits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Payment:
-    """Who pays how much to whom, under which id."""
+    """The details of a payment: payer, payee, amount, asset and payment id."""
 
     payer: AccountId
     payee: AccountId
     amount: Decimal
-    """In units, with all of the asset's decimals."""
+    """The amount in major units, with all of the asset's decimal places."""
     amount_minor: int
     asset: str
     id: PaymentId
@@ -53,46 +53,51 @@ class Payment:
 
 
 class Paying:
-    """Base of classes with a `payment`: its fields as properties, all None if no money moves."""
+    """A mixin that exposes the fields of `payment` as properties, which are None for
+    non-payments.
+    """
 
     __slots__ = ()
 
     @property
     @abstractmethod
     def payment(self) -> Payment | None:
-        """What the signed bytes pay; None for those that move no money."""
+        """The payment details from the signed transaction, or None if it is not a payment."""
 
     @property
     def payer(self) -> AccountId | None:
-        """The account that pays: 20 bytes."""
+        """The payer's 20-byte account id, or None if this is not a payment."""
         return None if self.payment is None else self.payment.payer
 
     @property
     def payee(self) -> AccountId | None:
-        """The account that is paid: 20 bytes."""
+        """The payee's 20-byte account id, or None if this is not a payment."""
         return None if self.payment is None else self.payment.payee
 
     @property
     def amount(self) -> Decimal | None:
-        """In units of the asset."""
+        """The amount in major units, such as dollars, or None if this is not a payment."""
         return None if self.payment is None else self.payment.amount
 
     @property
     def amount_minor(self) -> int | None:
-        """In minor units, such as cents."""
+        """The amount in minor units, such as cents, or None if this is not a payment."""
         return None if self.payment is None else self.payment.amount_minor
 
     @property
     def asset(self) -> str | None:
-        """The asset's code."""
+        """The asset code, or None if this is not a payment."""
         return None if self.payment is None else self.payment.asset
 
 
 def payment_in(
     transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
-    """What a transaction pays, None if it moves no money. `exponents`: asset code → decimal places, of the assets of genesis; `moved_minor`: what it has moved, if
-    that is known, since a part of a hold can be paid."""
+    """Return a transaction's payment details, or None if it moves no money.
+
+    `exponents` maps the genesis assets to their decimal places. `moved_minor` is the amount
+    actually moved, if known; it can be less than the signed amount when a hold is partly paid.
+    """
     if not isinstance(transaction, MovesMoney):
         return None
     minor = transaction.amount_minor if moved_minor is None else moved_minor
@@ -110,51 +115,54 @@ def payment_in(
 def payment_of(
     raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
-    """As `payment_in`, of a genuine transaction's bytes. None also if its kind came with a later release."""
+    """Like `payment_in`, for a verified encoded transaction. Also None for a type from a later
+    release.
+    """
     known = later_kind(raw) is None
     return payment_in(decode(raw), exponents, moved_minor) if known else None
 
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """What a caller expects of a payment; None where anything will do."""
+    """The payment details that a caller expects. A field that is None is not checked."""
 
     payee: Account | None = None
     payer: Account | None = None
     amount: str | Decimal | None = None
-    """In units; with `asset`, or in whatever asset was paid."""
+    """The amount in major units of the asset that was paid."""
     asset: str | None = None
     reference: PaymentId | bytes | str | None = None
-    """The payment's id: 32 bytes, or text as `parse_id` takes it."""
+    """The payment id, as 32 bytes or as text that `parse_id` accepts."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """What is expected, by name."""
+        """The names of the fields that are set."""
         return tuple(name for name in self.__slots__ if getattr(self, name) is not None)
 
 
 def differences(
     payment: Payment | None, expected: Expected, exponents: Mapping[str, int]
 ) -> Iterator[tuple[str, str, str]]:
-    """For each expected field: its name, a sentence that says how the payment differs (empty if it does not), and what was paid.
+    """Compare a payment with each expected field, yielding (name, mismatch message, actual value).
 
-    A malformed expectation counts as a difference, and the sentence says what is wrong with it.
+    The message is empty if the field matches. An invalid expected value counts as a mismatch, and
+    the message explains the error.
     """
     for name in expected.names:
         if payment is None:
-            yield name, "the transaction moves no money", ""
+            yield name, "the transaction is not a payment", ""
             continue
         is_ = _is(payment, name)
         try:
             wanted = _wanted(name, getattr(expected, name), payment.asset, exponents)
         except Refused as refused:
-            yield name, f"what is expected cannot be read: {refused.detail}", is_
+            yield name, f"the expected value is invalid: {refused.detail}", is_
             continue
-        yield name, "" if is_ == wanted else f"expected {wanted}, and not {is_}", is_
+        yield name, "" if is_ == wanted else f"expected {wanted}, but found {is_}", is_
 
 
 def _is(payment: Payment, name: str) -> str:
-    """One thing about a payment as text."""
+    """Return one field of a payment as text."""
     if name == "reference":
         return payment.id.hex()
     value = getattr(payment, name)
@@ -162,7 +170,7 @@ def _is(payment: Payment, name: str) -> str:
 
 
 def _wanted(name: str, value: object, asset: str, exponents: Mapping[str, int]) -> str:
-    """One expectation in the same text, or `Refused`."""
+    """Format an expected value like `_is`, or raise `Refused` if it is invalid."""
     if name in ("payee", "payer"):
         return account_of(value).hex()
     if name == "reference":
@@ -172,57 +180,75 @@ def _wanted(name: str, value: object, asset: str, exponents: Mapping[str, int]) 
         return money.format_amount(minor_of(value, exponent), exponent)
     if not isinstance(value, str):
         raise Refused(
-            RejectReason.BAD_FIELD, f"an asset is a code such as USD, not {kind_of(value)}"
+            RejectReason.BAD_FIELD, f"an asset must be a code such as USD, not {kind_of(value)}"
         )
     return value
 
 
 def minor_of(amount: object, exponent: int) -> int:
-    """Minor units of an amount as text or Decimal. `Refused` for a float, which cannot hold most amounts exactly, and for an integer."""
+    """Convert an amount given as a string or `Decimal` to minor units.
+
+    Raises `Refused` for an integer, and for a float, which cannot represent most amounts exactly.
+    """
     if not isinstance(amount, Decimal | str):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f'an amount is text such as "12.50", or a Decimal, not {kind_of(amount)}',
+            f'an amount must be a string such as "12.50" or a Decimal, not {kind_of(amount)}',
         )
     text = amount if isinstance(amount, str) else f"{amount:f}"
     return money.parse_amount(text, exponent)
 
 
 def account_of(account: object) -> AccountId:
-    """An account from its 20 bytes or its 40 hex digits. `Refused` for anything else, which is named."""
+    """Convert 20 bytes or 40 hex digits to an account id. Raises `Refused` for anything else."""
     if isinstance(account, str):
         return parse_account(account)
     if not isinstance(account, bytes):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"an account is 20 bytes or 40 hex digits, not {kind_of(account)}",
+            f"an account must be 20 bytes or 40 hex digits, not {kind_of(account)}",
         )
     if len(account) == 33:
         raise Refused(
             RejectReason.BAD_FIELD,
-            "these 33 bytes are a public key; an account has 20 bytes (`Settled.opened` says them)",
+            "these 33 bytes look like a public key; pass the 20-byte account id instead (see "
+            "`Settled.opened`)",
         )
     if len(account) != 20:
-        raise Refused(RejectReason.BAD_FIELD, f"an account has 20 bytes, not {len(account)}")
+        raise Refused(RejectReason.BAD_FIELD, f"an account must be 20 bytes, not {len(account)}")
     return AccountId(account)
 
 
 def id_of(id_: object) -> PaymentId:
-    """A payment id from its 32 bytes or from text (`parse_id`). `Refused` for anything else, which is named."""
+    """Convert a reference, a UETR, 64 hex digits or 32 bytes to a payment id.
+
+    Args:
+        id_: 32 bytes, or text that `parse_id` accepts.
+
+    Returns:
+        The 32-byte payment id.
+
+    Raises:
+        Refused: The value has the wrong type, length or format.
+    """
     if isinstance(id_, str):
         return parse_id(id_)
     if not isinstance(id_, bytes):
-        raise Refused(RejectReason.BAD_FIELD, f"an id is text or 32 bytes, not {kind_of(id_)}")
+        raise Refused(
+            RejectReason.BAD_FIELD, f"an id must be a string or 32 bytes, not {kind_of(id_)}"
+        )
     if len(id_) != 32:
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"an id has 32 bytes, not {len(id_)}; a reference of your own is text",
+            f"an id must be 32 bytes, not {len(id_)}; pass your own reference as a string",
         )
     return PaymentId(id_)
 
 
 def kind_of(value: object) -> str:
-    """Describes a value of a wrong type for an error message: "the float 12.5", "bytes", "a PosixPath"."""
+    """Describe a wrongly typed value for an error message, such as "the float 12.5" or "a
+    PosixPath".
+    """
     name = type(value).__name__
     if isinstance(value, Number):
         return f"the {name} {value!r}"
@@ -231,15 +257,17 @@ def kind_of(value: object) -> str:
 
 
 def id_from_uetr(uetr: str) -> PaymentId:
-    """The payment id of a UETR (UUID version 4, as ISO 20022 writes it): 16 zero bytes, then its 16 bytes."""
+    """Convert a UETR (an ISO 20022 version 4 UUID) to a payment id: 16 zero bytes, then the
+    UUID.
+    """
     text = trimmed(uetr)
     if not _UETR.fullmatch(text):
-        raise Refused(RejectReason.BAD_FIELD, f"{uetr!r} is not a UETR (a UUID of version 4)")
+        raise Refused(RejectReason.BAD_FIELD, f"{uetr!r} is not a UETR (a version 4 UUID)")
     return PaymentId(_UETR_PAD + bytes.fromhex(text.replace("-", "")))
 
 
 def uetr_of(id_: bytes) -> str | None:
-    """The UETR that an id was made from, None if it was not."""
+    """Return the UETR that a payment id encodes, or None if it encodes none."""
     if len(id_) != 32 or id_[:16] != _UETR_PAD:
         return None
     raw = id_[16:].hex()
@@ -248,33 +276,39 @@ def uetr_of(id_: bytes) -> str | None:
 
 
 def id_from_reference(reference: str) -> PaymentId:
-    """The payment id of a payer's own reference ("INV-2025-118", "Miete März"): a digest, the same each time the reference is used.
+    """Derive a deterministic payment id from a payer's reference, such as "INV-2025-118".
 
-    Any script will do. What people do not see makes no other id: composed or separate accents, wide digits, kinds of spaces (`text.plain`).
-    Members see the digest and may guess at short references: names and account numbers do not belong in one.
+    Any script is allowed. The text is normalized first, so differences in accent composition, digit
+    width or spacing do not change the id (see `tallystick.network.wire.text.plain`). Validators see
+    the hash and could guess a short reference, so do not put names or account numbers in it.
     """
     text = plain(reference)
     if not 1 <= len(text) <= REFERENCE_LENGTH_MAX or not is_printable(text):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"{reference!r} is not a reference: it has 1 to {REFERENCE_LENGTH_MAX} characters that show",
+            f"{reference!r} is not a valid reference: it must have 1 to {REFERENCE_LENGTH_MAX} "
+            "printable characters",
         )
     if has_young_letters(text):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"{reference!r} has a character that not every computer knows yet: leave it out",
+            f"{reference!r} contains a character that is newer than Unicode 14.0; remove it",
         )
     return PaymentId(_REFERENCE_TAG.hash(text.encode()))
 
 
 def parse_id(text: str) -> PaymentId:
-    """64 hex digits (0x allowed), a UETR, or a reference. What looks like a hex id or a UETR must be one."""
+    """Parse a payment id from 64 hex digits (optional 0x), a UETR or a free-text reference.
+
+    Text that resembles a hex id or a UETR must be a valid one, or `Refused` is raised.
+    """
     bare = trimmed(text)
     digits = _without_0x(bare)
     if re.fullmatch(r"[0-9a-fA-F]{40,}", digits):
         if len(digits) != 64:
             raise Refused(
-                RejectReason.BAD_FIELD, f"an id has 64 hex digits, {text!r} has {len(digits)}"
+                RejectReason.BAD_FIELD,
+                f"a hex id must have 64 hex digits, but {text!r} has {len(digits)}",
             )
         return PaymentId(bytes.fromhex(digits))
     if re.fullmatch(r"[0-9a-fA-F]+(-[0-9a-fA-F]+){4}", digits):
@@ -283,7 +317,7 @@ def parse_id(text: str) -> PaymentId:
 
 
 def is_reference(text: str) -> bool:
-    """Return whether an id was made of this text as of a reference of the payer's own, and not of hex digits or a UETR."""
+    """Return whether `parse_id` treats `text` as a free-text reference, not as hex or a UETR."""
     try:
         return parse_id(text) == id_from_reference(trimmed(text))
     except Refused:
@@ -291,7 +325,7 @@ def is_reference(text: str) -> bool:
 
 
 def parse_account(text: str) -> AccountId:
-    """40 hex digits, 0x allowed."""
+    """Parse an account id from 40 hex digits (optional 0x), or raise `Refused`."""
     digits = _without_0x(trimmed(text))
     if not re.fullmatch(r"[0-9a-fA-F]{40}", digits):
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} is not an account (40 hex digits)")

@@ -1,6 +1,7 @@
-"""Many receipts in one answer: each block's proof stands once, as in a statement, so that reading a thousand payments costs little more than one.
+"""A compact format for many receipts, in which each block's proof appears only once.
 
-Decided here: the form, and how receipts become one. Not here: the check (`verify`), who may see which payment (the books).
+Sharing block proofs makes a thousand payments little more expensive to verify than one.
+Verification is in `tallystick.network.proofs.verify`, and the books service controls access.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,31 +22,35 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 
 AT_ONCE_MAX: Final = 250
-"""Payments, and blocks, in one answer: about a megabyte."""
+"""The maximum payments, and the maximum blocks, in one response: about a megabyte."""
 
 
 class PaymentProofs(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Payments and blocks of one ledger."""
+    """A batch of payment proofs and block proofs from one ledger."""
 
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
-    """From genesis to the newest certificate's; a certificate of epoch e needs the first e of them."""
+    """The validator set changes up to the newest certificate. Epoch e needs the first e of them."""
     payments: Annotated[tuple[StatementBlock, ...], Meta(max_length=AT_ONCE_MAX)]
     blocks: Annotated[tuple[BlockProof, ...], Meta(max_length=AT_ONCE_MAX)]
-    """Without their epochs."""
+    """The block proofs, with their `epochs` removed."""
 
 
 PAYMENT_PROOFS: Final = Codec(PaymentProofs, bytes_max=8 * 1024 * 1024)
 
 
 def proofs_of(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) -> PaymentProofs:
-    """Join receipts, in ledger order, and proofs of blocks. Nothing is checked, and findings are left out."""
+    """Pack receipts (in ledger order) and block proofs into a batch, unverified and without
+    findings.
+    """
     made = statement_of(bytes(20), (), receipts)
     epochs = max((made.epochs, *(each.epochs for each in blocks)), key=len)
     return PaymentProofs(epochs, made.blocks, tuple(replace(each, epochs=()) for each in blocks))
 
 
 def receipts_in(proofs: PaymentProofs) -> Iterator[Receipt]:
-    """Each payment's receipt. Those of one block share its proof, so that a `Verifier` checks it once."""
+    """Yield each payment's receipt. Receipts of one block share a proof, which is verified only
+    once.
+    """
     for each in proofs.payments:
         block = whole(proofs, each.block)
         for entry in each.entries:
@@ -54,5 +59,5 @@ def receipts_in(proofs: PaymentProofs) -> Iterator[Receipt]:
 
 
 def whole(proofs: PaymentProofs, block: BlockProof) -> BlockProof:
-    """The block's proof with the changes of members that lead to its certificate."""
+    """Return a block proof with the validator set changes that its certificate needs restored."""
     return replace(block, epochs=proofs.epochs[: block.certificate.epoch])

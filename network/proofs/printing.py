@@ -1,6 +1,7 @@
-"""The `repr` of evidence: the type's name, and the fields with bytes as hex, cut if they are long.
+"""A compact `repr` for proofs, with bytes shown as hex and long values truncated.
 
-Not here: files of evidence (`document`), words for people who only read (`wallet.cli`).
+File formats are in `tallystick.network.proofs.document`, and end-user output is in
+`tallystick.wallet.cli`.
 """
 
 from typing import Final
@@ -8,20 +9,20 @@ from typing import Final
 from msgspec import Struct
 
 BYTES_SHOWN: Final = 64
-"""Longer values are cut: a key or a signature is shown whole, a transaction is not."""
+"""The longest byte string shown in full. Keys and signatures fit, but transactions do not."""
 
 ITEMS_SHOWN: Final = 8
-"""Of a tuple."""
+"""The maximum number of tuple items shown."""
 
 
 def readable(value: object) -> str:
-    """The `repr` of a dataclass or struct: its name and fields, bytes as hex."""
+    """Return the `repr` of a dataclass or struct, with bytes shown as hex."""
     said = ", ".join(f"{name}={shown(getattr(value, name))}" for name in _fields(value))
     return f"{type(value).__name__}({said})"
 
 
 def shown(value: object) -> str:
-    """One value of a field: hex for bytes, item by item for a tuple."""
+    """Format one field value for a `repr`, with bytes as hex and long values truncated."""
     if isinstance(value, bytes):
         whole = len(value) <= BYTES_SHOWN
         return value.hex() if whole else f"{value[:8].hex()}… ({len(value)} bytes)"
@@ -35,7 +36,7 @@ def shown(value: object) -> str:
 
 
 def _fields(value: object) -> tuple[str, ...]:
-    """Names of a struct's fields, or of those of a dataclass that its `repr` names."""
+    """Return the names of the struct or dataclass fields that belong in its `repr`."""
     names: tuple[str, ...] = getattr(value, "__struct_fields__", ())
     if names:
         return names

@@ -1,9 +1,11 @@
-"""The receipt: the outcome of one transaction, with all that is needed to verify it against the genesis file.
+"""Receipts: a transaction's outcome with everything needed to verify it against the genesis file.
 
-`Outcome` is the leaf of the block's receipts tree. `BlockProof` is shared by all receipts of a block. A block that was
-certified only through a descendant carries an `Anchor`: the descendant's header holds the history root.
-`Outcome2`, `Receipt2` and `Bundle2` are version 2, which blocks of level 2 and above have; each codec reads both versions.
-Not here: the check itself (`verify`).
+`Outcome` is a leaf of the block's receipts tree, and all receipts of a block share one
+`BlockProof`. A block that was certified only through a descendant has an `Anchor`, whose header
+contains the history root.
+
+`Outcome2`, `Receipt2` and `Bundle2` are the version 2 formats, used from protocol level 2. Each
+codec reads both versions. Verification is in `tallystick.network.proofs.verify`.
 """
 
 from enum import IntEnum
@@ -26,15 +28,15 @@ Path = Annotated[tuple[Hash, ...], Meta(max_length=bounds.MERKLE_PATH_MAX)]
 
 
 class Status(IntEnum):
-    """The outcome of a transaction."""
+    """The status of a transaction's outcome. SETTLED, REJECTED and EXPIRED are final."""
 
     SETTLED = 1
     REJECTED = 2
     EXPIRED = 3
     QUEUED = 4
-    """It waits for money."""
+    """The payment is waiting for funds."""
     HELD = 5
-    """It waits for a decision, since a rule said HOLD."""
+    """The payment is held for manual review by an AML rule."""
 
 
 _STATUSES: Final = frozenset(Status)
@@ -48,48 +50,59 @@ WAITS_FOR: Final = {
         RejectReason.A_PERSON_DECIDES,
     ),
 }
-"""The reasons for which a payment may wait, beside those of later releases."""
+"""The valid reasons for each interim status, apart from those that later releases add."""
 
 INTERIM: Final = tuple(WAITS_FOR)
-"""True as of the receipt's height only: a final outcome of the same digest follows."""
+"""The statuses that are valid only as of the receipt's height. A final outcome follows later."""
 
 
 class Cause(IntEnum):
-    """Why this receipt exists. Of version 1 there are only those that a transaction caused; numbers are only appended, and verifiers take those that they do not know."""
+    """The event that produced an outcome.
+
+    Version 1 outcomes always have the cause TRANSACTION. New causes are only appended, and
+    verifiers accept unknown ones.
+    """
 
     TRANSACTION = 0
-    """Its block ordered the transaction. All others end, or change, how an earlier block's payment waits."""
+    """This block ordered the transaction. All other causes update a payment from an earlier
+    block.
+    """
     RELEASED = 1
-    """Somebody who may decide let a held payment go on."""
+    """A reviewer released the held payment."""
     DENIED = 2
-    """Somebody who may decide refused it."""
+    """A reviewer denied the held payment."""
     LAPSED = 3
-    """Its deadline passed while it waited."""
+    """The payment's deadline passed while it was pending."""
     FUNDED = 4
-    """There was money for it, or it was offset against others."""
+    """Funds became available, or the payment was offset against others."""
     POSTED = 5
-    """All or a part of a hold was paid."""
+    """A hold was paid in full or in part."""
     CANCELLED = 6
-    """The payer took it back while it waited."""
+    """The payer cancelled the pending payment."""
     DAY_CLOSED = 7
-    """The business day closed while it waited."""
+    """The business day closed while the payment was pending."""
 
 
 class Finding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One AML rule's decision about this payment, with what it saw. Amounts in minor units of the payment's asset."""
+    """The result of one AML rule for one payment. Amounts are in minor units of the payment's
+    asset.
+    """
 
     rule: Annotated[int, Meta(ge=1, le=30)]
     version: U64
     outcome: Annotated[int, Meta(ge=0, le=3)]
-    """0 ALLOW, 1 REPORT, 2 HOLD, 3 REJECT."""
+    """The rule's outcome: 0 ALLOW, 1 REPORT, 2 HOLD or 3 REJECT."""
     observed_minor: U64
     threshold_minor: U64
     headroom_minor: U64
-    """What may still leave after this decision."""
+    """The remaining allowance under this rule after the payment."""
 
 
 class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The leaf of the receipts tree: leaf hash = SHA-256(0x00 ‖ encoding)."""
+    """A transaction's outcome, which is a leaf of the block's receipts tree.
+
+    Its leaf hash is SHA-256(0x00 ‖ encoding).
+    """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
     lane: Annotated[int, Meta(ge=0, lt=2**16)]
@@ -104,26 +117,30 @@ class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     status: Annotated[int, Meta(ge=1, le=255)]
     final: bool
     reason: Annotated[int, Meta(ge=0, lt=65536)]
-    """Number of the `RejectReason`; 0 when settled."""
+    """The `RejectReason` number, or 0 if the transaction settled."""
     findings: Annotated[tuple[Finding, ...], Meta(max_length=64)] = ()
     opened: Annotated[bytes, Meta(max_length=20)] = b""
-    """The account that an OpenAccount was given; empty otherwise."""
+    """The account id that an `OpenAccount` created. Empty otherwise."""
 
     __repr__ = readable
 
 
 class Outcome2(Outcome, frozen=True):
-    """Version 2: the fields of version 1, of which `findings` is always empty, and two more."""
+    """A version 2 outcome, which replaces inline findings with a commitment and adds moved
+    amounts.
+    """
 
     findings: Annotated[tuple[Finding, ...], Meta(max_length=0)] = ()
     moved_minor: Annotated[tuple[U64, ...], Meta(max_length=bounds.LEGS_MAX)] = ()
-    """What moved, for each leg of the transaction in its order: one amount for a payment. Empty if nothing moved."""
+    """The amount moved by each leg of the transaction (a payment has one). Empty if nothing
+    moved.
+    """
     findings_hash: Annotated[bytes, Meta(max_length=32)] = b""
-    """`findings.commitments_to` what the AML rules saw; empty if none ran."""
+    """The commitment to the AML findings (see `commitments_to`). Empty if no rule ran."""
 
 
 class _BothVersions(Codec[T]):
-    """Codec of a struct that has two versions. The first byte of an encoding, its number of fields, tells them apart."""
+    """A codec for a struct with two versions, told apart by the field count in the first byte."""
 
     __slots__ = ("_begins", "_second")
 
@@ -143,58 +160,69 @@ class _BothVersions(Codec[T]):
 
 _MANY_FIELDS: Final = b"\xdc"
 OUTCOME = _BothVersions(Outcome, Outcome2, _MANY_FIELDS, bytes_max=8_192)
-"""15 fields, or 17."""
+"""The codec for outcomes. Version 1 has 15 fields and version 2 has 17."""
 
 
 def is_second(leaf: bytes) -> bool:
-    """Whether an encoded outcome is one of version 2."""
+    """Return whether an encoded outcome has version 2."""
     return leaf[:1] == _MANY_FIELDS
 
 
 class Anchor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A later certified block whose history root covers the receipt's block."""
+    """A later certified block whose history root proves that the receipt's block is final."""
 
     header: Header
     result: Result
     path: Path
-    """Inclusion of the block's link at index `height` in a tree of `anchor.header.height` links."""
+    """The inclusion path of the receipt's block hash, in a tree of `header.height` block hashes."""
 
 
 class EpochStep(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One change of members: the last block of an epoch, certified by that epoch's members, and the set that it opens."""
+    """Proof of one validator set change: an epoch's certified last block and the next set."""
 
     header: Header
     result: Result
-    """Its `next_epoch` is the digest of `members`."""
+    """The block's result, whose `next_epoch` is the digest of `members`."""
     certificate: Certificate
-    """Over this block's own link."""
+    """The outgoing validators' quorum certificate for this block."""
     members: EpochMembers
 
 
 EPOCH_STEP = Codec(EpochStep, bytes_max=80 * 1024)
-"""`EPOCH_MEMBERS`, and the signatures of 64 members."""
+"""The codec for an `EpochStep`, sized for a full validator set and 64 signatures."""
 
 
 class BlockProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What all receipts of one block share.
+    """Proof that a block is final, shared by all receipts of that block.
 
-    The sizes of its trees are not here: no signature covers them, and paths are checked without
-    (`merkle.root_of_path`).
+    Tree sizes are omitted, because no signature covers them and `root_of_path` does not need them.
     """
 
     header: Header
     result: Result
     certificate: Certificate
-    """Over this block's link, or over the anchor's."""
+    """The quorum certificate for this block or, if there is an anchor, for the anchor block."""
     anchor: Anchor | None = None
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """From genesis to the certificate's epoch, one step for each change; empty in epoch 0."""
+    """The validator set changes from genesis to the certificate's epoch. Empty in epoch 0."""
 
     __repr__ = readable
 
 
 class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One receipt, complete."""
+    """Proof of a transaction's outcome that can be verified offline.
+
+    Do not trust its fields until `verify_receipt` has accepted it. Use `receipt_to_bytes` and
+    `receipt_from_bytes` to store and load it.
+
+    Attributes:
+        version: The receipt format version.
+        transaction: The signed transaction in its binary encoding.
+        outcome: The result of executing the transaction.
+        transaction_path: The Merkle path from the transaction to the block's transaction root.
+        outcome_path: The Merkle path from the outcome to the block's receipts root.
+        block: The block's header, execution result and quorum certificate.
+    """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
     transaction: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
@@ -204,7 +232,7 @@ class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     block: BlockProof
 
     def __repr__(self) -> str:
-        """What it says; `receipt_to_bytes` writes all of it."""
+        """Return a short summary. Use `receipt_to_bytes` for the full receipt."""
         said = self.outcome
         status = Status(said.status).name if said.status in _STATUSES else str(said.status)
         names = f"account={said.account.hex()}, id={said.id.hex()}, digest={said.digest.hex()}"
@@ -212,15 +240,17 @@ class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class Receipt2(Receipt, frozen=True):
-    """Version 2. It verifies with its findings and without them."""
+    """A version 2 receipt, which remains valid when its AML findings are removed."""
 
     outcome: Outcome2
     findings: ShownFindings | None = None
-    """What the AML rules saw, for the payer's bank and the supervisor; None where they are not shown, or none ran."""
+    """The AML findings, for the payer's bank and the supervisor. None if withheld or no rule
+    ran.
+    """
 
 
 class BundleItem(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One receipt's own part inside a bundle."""
+    """The outcome and Merkle paths of one receipt in a `Bundle`."""
 
     outcome: Outcome
     transaction_path: Path
@@ -228,9 +258,9 @@ class BundleItem(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class Bundle(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Receipts of one block for one client: the block's proof once, then each receipt's own part.
+    """A client's receipts from one block, with the block proof included only once.
 
-    The client has the transactions: `receipt_of` joins them.
+    The transactions are omitted, because the client has them. `receipt_of` builds a full receipt.
     """
 
     block: BlockProof
@@ -240,15 +270,15 @@ class Bundle(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class BundleItem2(BundleItem, frozen=True):
-    """Version 2 of an item."""
+    """A version 2 `BundleItem`, with optional AML findings."""
 
     outcome: Outcome2
     findings: ShownFindings | None = None
-    """As in a `Receipt2`."""
+    """The AML findings, or None if they are withheld or no rule ran."""
 
 
 class Bundle2(Bundle, frozen=True):
-    """Version 2 of a bundle."""
+    """A `Bundle` of version 2 receipts."""
 
     items: Annotated[tuple[BundleItem2, ...], Meta(max_length=bounds.BLOCK_TRANSACTIONS_MAX)]
     version: Literal[2] = 2
@@ -256,13 +286,13 @@ class Bundle2(Bundle, frozen=True):
 
 BLOCK_PROOF = Codec(BlockProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 RECEIPT = _BothVersions(Receipt, Receipt2, b"\x97", bytes_max=bounds.RECEIPT_BYTES_MAX)
-"""Six fields, or seven."""
+"""The codec for receipts. Version 1 has six fields and version 2 has seven."""
 BUNDLE = _BothVersions(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MAX)
-"""Two fields, or three."""
+"""The codec for bundles. Version 1 has two fields and version 2 has three."""
 
 
 def item_of(leaf: bytes, transaction_path: Path, outcome_path: Path, findings: bytes) -> BundleItem:
-    """The item of a leaf that a block holds. `findings`: the encoded `ShownFindings` that are kept beside it, empty for none."""
+    """Build a bundle item from a stored outcome leaf and its encoded findings (empty for none)."""
     outcome = OUTCOME.decode_own(leaf)
     if isinstance(outcome, Outcome2):
         shown = SHOWN_FINDINGS.decode_own(findings) if findings else None
@@ -271,7 +301,7 @@ def item_of(leaf: bytes, transaction_path: Path, outcome_path: Path, findings: b
 
 
 def receipt_of(transaction: bytes, block: BlockProof, item: BundleItem) -> Receipt:
-    """The complete receipt of one item. It proves nothing until `verify` has checked it."""
+    """Assemble an unverified receipt from a transaction, a block proof and a bundle item."""
     paths = item.transaction_path, item.outcome_path
     if isinstance(item, BundleItem2):
         return Receipt2(2, transaction, item.outcome, *paths, block, item.findings)
@@ -287,5 +317,8 @@ def for_customer(receipt: Receipt) -> Receipt | None:
 
 
 def without_findings(receipt: Receipt) -> Receipt:
-    """The receipt as everybody may see it who may see the payment. One of version 1 stays as it is: its findings are part of the outcome."""
+    """Return a receipt without its AML findings, suitable for any party to the payment.
+
+    A version 1 receipt is returned unchanged, because its findings are part of the outcome.
+    """
     return replace(receipt, findings=None) if isinstance(receipt, Receipt2) else receipt

@@ -1,7 +1,8 @@
-"""One record of the certified state with its proof: an account, an asset or the rules after a block, or that there was no such record.
+"""Proofs of a single state record, such as an account or the AML limits, or of its non-existence.
 
-Decided here: the file, and the names by which people ask for records. Not here: how the state is hashed (`state_proof`), the checks
-(`verify`), what a record's bytes mean (docs/formats.md, section 5).
+This module defines the file format and the names by which records are requested. State hashing is
+in `tallystick.network.proofs.state_proof`, and verification is in
+`tallystick.network.proofs.verify`. Record contents are specified in docs/formats.md, section 5.
 """
 
 import re
@@ -29,39 +30,43 @@ _NAME: Final = re.compile(
 
 
 TIER_KEY: Final = b"tier/"
-"""What the keys of records about accounts' tiers begin with."""
+"""The key prefix of account tier records."""
 
 APPOINTED: Final = b"appointed/"
-"""What the keys of records about who decides for a bank begin with."""
+"""The key prefix of reviewer appointment records."""
 
 
 class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record at one key of the state after the block."""
+    """A state record as of a certified block, with its proof."""
 
     format: Literal["tallystick/record"]
     version: Literal[1]
     key: bytes
     value: bytes | None
-    """None: there was no such record."""
+    """The record's value, or None if the record did not exist."""
     blind: Hash
-    """Of an account; zeros for any other record, and for none."""
+    """The blinding value of an account record. Zeros for other records and for missing ones."""
     state: StateProof
     block: BlockProof
 
     def __repr__(self) -> str:
-        """What it says; `record_to_bytes` writes all of it."""
+        """Return a short summary. Use `record_to_bytes` for the full proof."""
         name, height = shown_key(self.key), self.block.header.height
         return f"ProvenRecord({name}, value={shown(self.value)}, height={height})"
 
 
 def key_of(name: str) -> bytes:
-    """The key of `account/` or `tier/` and 40 hex digits, of `asset/USD`, `assets`, `role/compliance`, `rules` or `members`, and of
-    `appointed/` and a bank's number."""
+    """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
+
+    Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
+    `rules` and `members`, where ID is 40 hex digits.
+    """
     found = _NAME.fullmatch(name)
     if found is None:
         raise Refused(
             RejectReason.BAD_REQUEST,
-            f"{name!r} is not account/ and 40 hex digits, asset/ and a code, role/ and its name, rules or members",
+            f"{name!r} is not a record name; use account/ID (40 hex digits), asset/CODE, "
+            "role/NAME, rules or members",
         )
     if found["bank"] is not None:
         return APPOINTED + int(found["bank"]).to_bytes(4, "big")
@@ -70,7 +75,7 @@ def key_of(name: str) -> bytes:
 
 
 def shown_key(key: bytes) -> str:
-    """The name by which people ask for a key of the state, its hex if it has none."""
+    """Convert a state key to its record name, or to hex if it has no name."""
     for of in (ACCOUNT_KEY, TIER_KEY):
         if key.startswith(of):
             return f"{of.decode()}{key.removeprefix(of).hex()}"
@@ -81,20 +86,31 @@ def shown_key(key: bytes) -> str:
 
 
 def record_to_bytes(record: ProvenRecord) -> bytes:
-    """The file: JSON with names, bytes as lower-case hex."""
+    """Serialize a record proof as a JSON file with named fields and lowercase hex."""
     return readable.to_json(record)
 
 
 def record_from_bytes(data: bytes) -> ProvenRecord:
-    """The record of a file, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+    """Parse a record proof file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
     return readable.from_json(data, ProvenRecord, bounds.RECEIPT_BYTES_MAX)
 
 
 def verify_record(record: ProvenRecord, genesis: Genesis) -> Verdict:
-    """Check one record against the genesis document and nothing else."""
+    """Verify a state record proof offline, trusting only the genesis document.
+
+    Args:
+        record: The record and its proof.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the record had this value after the proof's block.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
     return check_record(Verifier(genesis), record)
 
 
 def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
-    """As `verify_record`, with a verifier that may have verified the block before."""
+    """Like `verify_record`, but with an existing `Verifier` that may have the block cached."""
     return verifier.record(record.key, record.value, record.blind, record.state, record.block)

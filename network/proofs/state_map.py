@@ -1,10 +1,12 @@
-"""The state map: a Merkle tree with 16 children per node over 32-byte key hashes, whose root certifies the whole state.
+"""The state map: a 16-ary Merkle tree over 32-byte key hashes, whose root commits to the state.
 
-The subtree at a nibble prefix is one bucket of (key hash, leaf hash), sorted, while it holds at most 32
-keys, else an inner node over 16 children. So buckets split and merge, and the root depends on the
-contents alone. `_state_map.c` has the nodes, where it was compiled (PEP 399); everything works without it.
-Decided here: the shape, its hashing, layers of uncommitted blocks, proofs, and that the two mean the same.
-Not here: what keys and values mean (`contracts`), the check of a proof (`state_proof`).
+A subtree with at most 32 keys is a single sorted bucket of (key hash, leaf hash); a larger one is
+an inner node with 16 children. Buckets split and merge as needed, so the root depends only on the
+contents. Uncommitted blocks are layers on top of the committed map.
+
+If `_state_map.c` was compiled, it replaces the Python implementation and gives the same results
+(PEP 399). Keys and values are defined in `tallystick.contracts`, and proofs are verified in
+`tallystick.network.proofs.state_proof`.
 """
 
 from bisect import bisect_left
@@ -32,31 +34,38 @@ __all__ = [
     "EMPTY_ROOT", "Layer", "StateMap", "StateProof", "blind_of", "blinded_leaves", "leaf_hash", "verify_state",
 ]  # fmt: skip
 
-# A node is named by one integer: a marker bit, then the nibbles of its prefix. The root is 1, the
-# children of n are 16n … 16n+15. What is kept of it is what is hashed, prefix and all, so that nobody
-# copies a thousand bytes to hash them: a bucket with 64 bytes for each entry, or an inner node with its
-# count and 16 hashes. Their lengths tell them apart. A node that is absent, or b"" in a layer, is an empty
-# bucket or lies under another bucket.
+# A node id is an integer: a marker bit followed by the nibbles of the node's prefix. The root is 1,
+# and the children of n are 16n to 16n+15. A node is stored exactly as it is hashed, including the
+# tag, to avoid copying. A bucket has 64 bytes per entry, and an inner node has a key count and 16
+# hashes, so their lengths distinguish them. A missing node (or b"" in a layer) is an empty bucket
+# or is below another bucket.
 _ROOT: Final = 1
 _MARK: Final = 1 << 256
 _ENTRY: Final = 64
 _PAIR: Final = "32s32s"
 _ENTRIES: Final = len(BUCKET_PREFIX)
-"""Where the entries of a bucket begin."""
+"""The offset of the first entry in a bucket."""
 _BUCKET_BYTES_MAX: Final = _ENTRIES + BUCKET_KEYS_MAX * _ENTRY
 _COUNT: Final = slice(len(INNER_PREFIX), len(INNER_PREFIX) + 8)
 _CHILDREN: Final = _COUNT.stop
-"""Where the hashes of an inner node's children begin."""
+"""The offset of the first child hash in an inner node."""
 _EMPTY_INNER: Final = INNER_PREFIX + bytes(8) + EMPTY_ROOT * 16
 _INNER_BYTES: Final = len(_EMPTY_INNER)
 
 Nodes: TypeAlias = dict[int, bytes]
-"""Changed inner nodes are bytearrays, which nobody changes any more: copies of a million accounts' nodes cost as much as their hashes."""
+"""Tree nodes by id.
+
+Changed inner nodes stay bytearrays and must not be modified, because copying costs as much as
+hashing.
+"""
 _Get: TypeAlias = Callable[[int], bytes | None]
 
 
 class Layer:
-    """The map after one block, over `parent`; without one it is committed, or another has been committed over it. Drop it freely."""
+    """The state map after one block, stored as changes on top of `parent`.
+
+    A layer without a parent is the committed map or has been superseded. Layers need no cleanup.
+    """
 
     __slots__ = ("nodes", "parent", "root", "size")
 
@@ -69,14 +78,14 @@ class Layer:
     ) -> None:
         self.parent = parent
         self.root = root
-        """32 bytes."""
+        """The 32-byte root hash."""
         self.size = size
-        """Keys in the map."""
+        """The number of keys in the map."""
         self.nodes: Nodes | None = {} if nodes is None else nodes
-        """What changed over `parent`; of the committed map all. None: another was committed over it, and has them."""
+        """The nodes changed since `parent`, or all nodes if committed. None once superseded."""
 
     def written(self, writes: Mapping[bytes, bytes | None]) -> "Layer":
-        """The map after `writes` (key hash → leaf hash, None deletes) on this one, which stays as it is."""
+        """Return a new layer with `writes` applied: key hash → leaf hash, or None to delete."""
         _check_lengths(writes)
         get = self._reader()
         nodes, grown = _buckets(writes, self.size, get)
@@ -87,15 +96,19 @@ class Layer:
             depth = node.bit_length() >> 2
             if _ENTRIES < len(bucket) <= _BUCKET_BYTES_MAX:
                 hashes[depth][node] = sha256(bucket).digest()
-            else:  # emptied, or to be split
+            else:  # the bucket is empty or must be split
                 hashes[depth][node] = _build(bucket[_ENTRIES:], node, nodes)
         return Layer(self, _fold(hashes, grown, nodes, get) or self.root, size, nodes)
 
     def commit(self) -> None:
-        """Take over the nodes of `parent`, which is committed. Layers above keep pointing at it: it must hold neither nodes nor its own past."""
+        """Make this layer the committed map by taking over the nodes of its committed parent.
+
+        The parent's nodes and this layer's parent link are cleared, so that old layers can be
+        freed.
+        """
         below = self.parent
         if below is None or below.parent is not None or below.nodes is None or self.nodes is None:
-            raise ValueError("the layer does not sit on a committed map")
+            raise ValueError("the layer does not sit directly on a committed map")
         committed, changed = below.nodes, self.nodes
         committed.update(changed)
         if not all(changed.values()):
@@ -105,7 +118,9 @@ class Layer:
         self.nodes, below.nodes, self.parent = committed, None, None
 
     def path(self, key_hash: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
-        """The bucket where a key belongs, and from the root downwards each inner node's count and the hashes of the 15 other children."""
+        """Return a key's bucket and, from the root down, each inner node's count and 15 sibling
+        hashes.
+        """
         get = self._reader()
         steps: list[tuple[int, bytes]] = []
         node = _ROOT
@@ -120,12 +135,14 @@ class Layer:
         return value[_ENTRIES:], steps
 
     def _reader(self) -> _Get:
-        """What stands at a node; None or b"" where nothing does."""
+        """Return a function that reads a node through all layers, giving None or b"" if it is
+        missing.
+        """
         chain: list[Nodes] = []
         at: Layer | None = self
         while at is not None:
             if at.nodes is None:
-                raise ValueError("the layer hangs on a map that was never committed")
+                raise ValueError("the layer is based on a map that was never committed")
             chain.append(at.nodes)
             at = at.parent
         if len(chain) == 1:
@@ -142,7 +159,7 @@ class Layer:
 
 
 def blinded_leaves(records: list[tuple[bytes, bytes, bytes, int]]) -> dict[bytes, bytes]:
-    """(key, value, seed, height of its last write) of each record → key hash → leaf hash."""
+    """Map key hashes to blinded leaf hashes, for (key, value, seed, last write height) records."""
     return {
         sha256(key).digest(): leaf_hash(key, value, blind_of(seed, height))
         for key, value, seed, height in records
@@ -161,7 +178,7 @@ else:
 
 
 class StateMap:
-    """The committed map, in memory: about 80 bytes a key."""
+    """The committed state map, held in memory at about 80 bytes per key."""
 
     __slots__ = ("_tip",)
 
@@ -177,14 +194,18 @@ class StateMap:
         return self._tip.size
 
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """Replace all contents by (key hash, leaf hash) pairs, each key once, in any order."""
+        """Replace the map's contents with (key hash, leaf hash) pairs, with unique keys in any
+        order.
+        """
         parts = _by_first_byte(pairs)
         self._tip = _in_turn(parts) if COMPILED else _at_once(parts)
 
     def layer(self, parent: Layer | None, writes: Mapping[bytes, bytes | None]) -> Layer:
-        """The map after `writes` (key hash → leaf hash, None deletes) on `parent`.
+        """Return a new layer with `writes` applied on top of `parent`, or on the committed map if
+        None.
 
-        `parent` None means the committed map. Nothing but the new layer is changed.
+        `writes` maps key hashes to leaf hashes, where None deletes the key. Existing layers are
+        unchanged.
         """
         below = self._tip if parent is None else parent
         try:
@@ -193,18 +214,20 @@ class StateMap:
             broken(str(error))
 
     def commit(self, layer: Layer) -> None:
-        """Make `layer`, which must sit directly on the committed map, the committed map."""
-        invariant(layer.parent is self._tip, "the layer does not sit on the committed map")
+        """Commit `layer`, whose parent must be the committed map."""
+        invariant(layer.parent is self._tip, "the layer does not sit directly on the committed map")
         layer.commit()
         self._tip = layer
 
     def get(self, key_hash: bytes) -> bytes | None:
-        """The committed leaf hash of a key, if it is there."""
+        """Return the committed leaf hash for a key hash, or None."""
         bucket, _ = self._tip.path(key_hash)
         return dict(iter_unpack(_PAIR, bucket)).get(key_hash)
 
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """All committed (key hash, leaf hash), ascending: what `load` takes."""
+        """Yield all committed (key hash, leaf hash) pairs in ascending order, as accepted by
+        `load`.
+        """
         first = 0
         while first < _MARK:
             bucket, steps = self._tip.path(first.to_bytes(32, "big"))
@@ -212,20 +235,22 @@ class StateMap:
             first += _MARK >> (4 * len(steps))
 
     def prove(self, key_hash: bytes) -> StateProof:
-        """What the committed map says of a key: proves the leaf it holds, or that it holds none."""
-        invariant(len(key_hash) == 32, "a key hash has 32 bytes", got=len(key_hash))
+        """Return an inclusion or non-inclusion proof for a key in the committed map."""
+        invariant(len(key_hash) == 32, "a key hash must be 32 bytes", got=len(key_hash))
         bucket, steps = self._tip.path(key_hash)
         return StateProof(bucket, tuple(starmap(Step, steps)))
 
 
 def _in_turn(parts: list[bytearray]) -> Layer:
-    """The committed map of packed entries, made by writing one part after the other: each gives its room to the nodes made of it."""
+    """Build a committed map from packed entries part by part, freeing each part's memory after
+    use.
+    """
     tip = Layer()
     while parts:
         part = parts.pop()
         writes = dict(iter_unpack(_PAIR, part))
         if len(writes) * _ENTRY != len(part):
-            broken("a key is there twice")
+            broken("duplicate key in the state map")
         layer = tip.written(writes)
         layer.commit()
         tip = layer
@@ -233,7 +258,9 @@ def _in_turn(parts: list[bytearray]) -> Layer:
 
 
 def _at_once(parts: list[bytearray]) -> Layer:
-    """The same in Python, where a bucket would be copied for every key that is written to it."""
+    """Build a committed map bottom-up, because the Python `Layer` would copy a bucket for each
+    key.
+    """
     nodes: Nodes = {}
     hashes: dict[int, bytes] = {}
     grown: dict[int, int] = {}
@@ -250,7 +277,7 @@ def _at_once(parts: list[bytearray]) -> Layer:
 
 
 def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
-    """(depth, bucket) where the key of `path` belongs; `depth` is a guess to begin at."""
+    """Return the depth and bucket for the key `path`, searching from the estimated `depth`."""
     value = get(path >> (256 - 4 * depth))
     while value and len(value) == _INNER_BYTES:
         depth += 1
@@ -258,7 +285,7 @@ def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
     while not value and depth:
         above = get(path >> (260 - 4 * depth))
         if above and len(above) == _INNER_BYTES:
-            break  # an empty bucket, in its place
+            break  # the key belongs in an empty bucket here
         depth, value = depth - 1, above
     return depth, value or b""
 
@@ -266,7 +293,10 @@ def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
 def _buckets(
     writes: Mapping[bytes, bytes | None], size: int, get: _Get
 ) -> tuple[Nodes, dict[int, int]]:
-    """The changed buckets after their writes, sorted, perhaps too large; and how many keys more some of them hold."""
+    """Apply writes to the buckets, and return the changed buckets and their key count changes.
+
+    The buckets are sorted but may be oversized.
+    """
     buckets: Nodes = {}
     grown: dict[int, int] = {}
     usual = _usual_depth(size)
@@ -275,7 +305,7 @@ def _buckets(
         node = mark | number(key_hash[:8], "big") >> shift
         bucket = buckets.get(node) or get(node) or b""
         at = bucket.find(key_hash)
-        if at % _ENTRY != _ENTRIES:  # the key is new, or its bucket does not lie where most do
+        if at % _ENTRY != _ENTRIES:  # the key is new, or its bucket is not at the usual depth
             path = _MARK | number(key_hash, "big")
             depth, bucket = _find(path, usual, get)
             node = path >> (256 - 4 * depth)
@@ -302,7 +332,7 @@ def _check_lengths(writes: Mapping[bytes, bytes | None]) -> None:
 
 
 def _usual_depth(size: int) -> int:
-    """Where most buckets lie: a guess only, found wrong at the cost of a step."""
+    """Estimate the depth of most buckets. A wrong estimate costs only an extra lookup."""
     depth = 0
     while size > BUCKET_KEYS_MAX:
         depth, size = depth + 1, size // 16
@@ -310,15 +340,15 @@ def _usual_depth(size: int) -> int:
 
 
 def _position(bucket: bytes, key_hash: bytes) -> int:
-    """Where the key's entry begins, -1 if it has none."""
+    """Return the offset of a key's entry in a bucket, or -1 if it is absent."""
     at = bucket.find(key_hash)
-    while at >= 0 and at % _ENTRY != _ENTRIES:  # found across entries or in a leaf hash: not a key
+    while at >= 0 and at % _ENTRY != _ENTRIES:  # the match is not aligned with a key
         at = bucket.find(key_hash, at + 1)
     return at
 
 
 def _first_at_least(entries: bytes, bound: bytes) -> int:
-    """Index of the first entry whose key is not below `bound`; a shorter bound is a prefix."""
+    """Return the index of the first entry whose key is at least `bound`, which may be a prefix."""
     return bisect_left(
         range(len(entries) // _ENTRY),
         bound,
@@ -327,7 +357,7 @@ def _first_at_least(entries: bytes, bound: bytes) -> int:
 
 
 def _build(entries: bytes, node: int, nodes: Nodes) -> bytes:
-    """Store the subtree of sorted `entries` at `node`; its hash."""
+    """Store the subtree for the sorted `entries` at `node`, and return its hash."""
     if len(entries) <= BUCKET_KEYS_MAX * _ENTRY:
         bucket = BUCKET_PREFIX + entries
         nodes[node] = bucket if entries else b""
@@ -347,7 +377,7 @@ def _build(entries: bytes, node: int, nodes: Nodes) -> bytes:
 
 
 def _prefix_bytes(node: int) -> bytes:
-    """The nibbles of a node as bytes; an odd last nibble is padded with 0."""
+    """Return a node's prefix as bytes, padding an odd final nibble with 0."""
     depth = node.bit_length() >> 2
     nibbles = node - (1 << (4 * depth))
     return (nibbles << (4 * (depth % 2))).to_bytes((depth + 1) // 2, "big")
@@ -356,9 +386,10 @@ def _prefix_bytes(node: int) -> bytes:
 def _fold(
     hashes: list[dict[int, bytes]], grown: dict[int, int], nodes: Nodes, get: _Get
 ) -> bytes | None:
-    """Carry changed hashes upwards; each touched inner node is hashed once. The new root's hash, None if nothing changed.
+    """Propagate changed hashes to the root, and return the new root or None if nothing changed.
 
-    `hashes`: by depth, node → its new hash. `grown`: how many keys more a node holds, where the number changed.
+    Each affected inner node is hashed once. `hashes` holds the new node hashes by depth, and
+    `grown` the change in each node's key count.
     """
     for depth in range(len(hashes) - 1, 0, -1):
         parents: dict[int, bytearray] = {}
@@ -385,7 +416,7 @@ def _fold(
 
 
 def _merged(node: int, nodes: Nodes, get: _Get) -> bytes:
-    """Put the keys of 16 small buckets into one in their parent's place; its hash."""
+    """Merge a node's 16 child buckets into one bucket at `node`, and return its hash."""
     entries = []
     for child in range(16 * node, 16 * node + 16):
         value = nodes.get(child)
@@ -398,7 +429,7 @@ def _merged(node: int, nodes: Nodes, get: _Get) -> bytes:
 
 
 def _by_first_byte(pairs: Iterable[tuple[bytes, bytes]]) -> list[bytearray]:
-    """The packed entries of all keys that begin with 0, 1, … 255, in the order in which they come."""
+    """Pack the entries into 256 groups by the first byte of their key, preserving input order."""
     parts = [bytearray() for _ in range(256)]
     for key_hash, leaf in pairs:
         if not len(key_hash) == len(leaf) == 32:
@@ -411,5 +442,5 @@ def _sorted(part: bytearray) -> bytes:
     entries = sorted([bytes(part[at : at + _ENTRY]) for at in range(0, len(part), _ENTRY)])
     for one, next_one in pairwise(entries):
         if one[:32] == next_one[:32]:
-            broken("a key is there twice", key_hash=one[:32])
+            broken("duplicate key in the state map", key_hash=one[:32])
     return b"".join(entries)

@@ -1,11 +1,12 @@
-"""How the state map is hashed, and the check of a proof that a key has a value or has none.
+"""The hashing scheme of the state map, and verification of its inclusion and non-inclusion proofs.
 
     leaf   = H("tallystick/leaf", blind ‖ u16(len key) ‖ key ‖ value)
-    bucket = H("tallystick/bucket", (key hash ‖ leaf) …)          at most 32, ascending
-    inner  = H("tallystick/inner", u64(keys below) ‖ child 0 … child 15)   more than 32 keys below
+    bucket = H("tallystick/bucket", (key hash ‖ leaf) …)                at most 32, ascending
+    inner  = H("tallystick/inner", u64(keys below) ‖ child 0 … 15)      more than 32 keys below
 
-An inner node binds how many keys lie below it, so a proof in which 16 children stand where a bucket must
-stand is refused. Prefixes are not hashed: a bucket's keys are whole, and must share the path's nibbles.
+An inner node commits to its key count, so a proof that has an inner node where a bucket is required
+is rejected. Prefixes are not hashed. Instead, a bucket holds full key hashes, which must match the
+nibbles of the path.
 """
 
 from hashlib import sha256
@@ -18,12 +19,13 @@ from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
 
 BUCKET_KEYS_MAX: Final = 32
-"""Keys in one bucket; part of the format."""
+"""The maximum number of keys in a bucket. This is part of the format."""
 
 NO_BLIND: Final = bytes(32)
-"""Blind of records that hide nothing."""
+"""The blinding value for records that are not confidential."""
 
-# The hot path: joining a prefix costs half of what `Tag.hash` costs. A test holds both equal.
+# On this hot path, concatenating a prefix is twice as fast as `Tag.hash`. A test checks that both
+# agree.
 _LEAF_PREFIX: Final = b"\x0ftallystick/leaf"
 _BLIND_PREFIX: Final = b"\x10tallystick/blind"
 BUCKET_PREFIX: Final = b"\x11tallystick/bucket"
@@ -31,63 +33,65 @@ INNER_PREFIX: Final = b"\x10tallystick/inner"
 
 
 def leaf_hash(key: bytes, value: bytes, blind: bytes = NO_BLIND) -> bytes:
-    """32 bytes over a record. `key` has at most 65,535 bytes, `blind` 32."""
+    """Return the leaf hash of a state record. `key` has at most 65,535 bytes and `blind` has 32."""
     return sha256(_LEAF_PREFIX + blind + len(key).to_bytes(2, "big") + key + value).digest()
 
 
 def blind_of(seed: bytes, height: int) -> bytes:
-    """The blind of an account that was last written at `height`; `seed`: 16 bytes."""
+    """Derive an account's blinding value from its 16-byte seed and the height of its last write."""
     return sha256(_BLIND_PREFIX + seed + height.to_bytes(8, "big")).digest()
 
 
 def bucket_hash(entries: bytes) -> bytes:
-    """`entries`: 64 bytes each, key hash then leaf hash, ascending."""
+    """Return the hash of a bucket of sorted 64-byte (key hash ‖ leaf hash) entries."""
     return sha256(BUCKET_PREFIX + entries).digest()
 
 
 def inner_hash(node: bytes) -> bytes:
-    """`node`: number of keys below it as 8 bytes, then 16 child hashes."""
+    """Return the hash of an inner node, given as an 8-byte key count followed by 16 child
+    hashes.
+    """
     return sha256(INNER_PREFIX + node).digest()
 
 
 EMPTY_ROOT: Final = bucket_hash(b"")
-"""Root of the empty map, and the hash of an empty child."""
+"""The root of an empty map, which is also the hash of an empty child."""
 
 
 def nibble_of(key_hash: bytes, depth: int) -> int:
-    """The 4 bits of a key hash that choose the child of a node at `depth`."""
+    """Return the 4 bits of a key hash that select the child at `depth`."""
     byte = key_hash[depth >> 1]
     return byte & 15 if depth & 1 else byte >> 4
 
 
 class Step(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One inner node on the way to a key."""
+    """One inner node on the path of a state proof."""
 
     count: U64
-    """Keys below the node."""
+    """The number of keys below this node."""
     siblings: Annotated[bytes, Meta(min_length=15 * 32, max_length=15 * 32)]
     """The hashes of the 15 other children, in order."""
 
 
 class StateProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The bucket in which a key stands or would stand, and the inner nodes above it.
+    """A Merkle proof for one state key: its bucket and the inner nodes above it.
 
-    Shows the key hashes and leaf hashes of up to 31 neighbours, nothing of their values.
+    It reveals the key hashes and leaf hashes of up to 31 neighbours, but not their values.
     """
 
     bucket: Annotated[bytes, Meta(max_length=64 * BUCKET_KEYS_MAX)]
     steps: Annotated[tuple[Step, ...], Meta(max_length=64)]
-    """From the root downwards."""
+    """The inner nodes, from the root downwards."""
 
 
 STATE_PROOF = Codec(StateProof, bytes_max=64 * 1024)
 
 
 def verify_state(root: bytes, key_hash: bytes, leaf: bytes | None, proof: StateProof) -> bool:
-    """Whether the map of `root` holds exactly `leaf` at `key_hash` (None: holds nothing there).
+    """Return whether `proof` shows that `key_hash` maps to `leaf` under `root` (None means absent).
 
-    Refuses a bucket that is too large, out of order, repeats a key or lies off the key's path, and an
-    inner node over so few keys that a bucket must stand there.
+    Rejects a bucket that is oversized, unsorted, has duplicates or is off the key's path. Also
+    rejects an inner node with so few keys that it should be a bucket.
     """
     depth, size = len(proof.steps), len(proof.bucket)
     if len(key_hash) != 32 or depth > 64 or size % 64 or size > 64 * BUCKET_KEYS_MAX:
@@ -106,7 +110,7 @@ def verify_state(root: bytes, key_hash: bytes, leaf: bytes | None, proof: StateP
 
 
 def _folded(key_hash: bytes, proof: StateProof) -> bytes | None:
-    """The root that the proof leads to; None if a node on the way is not of the one shape."""
+    """Compute the root from a proof, or return None if a node on the path is not canonical."""
     hash_, count = bucket_hash(proof.bucket), len(proof.bucket) // 64
     for depth in range(len(proof.steps) - 1, -1, -1):
         step = proof.steps[depth]

@@ -1,11 +1,14 @@
-"""A statement that proves itself: what an account held at two or more moments, and every payment that settled or waited between them.
+"""Verifies that an account statement is authentic and complete.
 
-An account's certified record holds its balances and, hour by hour for the last 25 hours, what left it (docs/formats.md, section 5). So
-between two records at most 24 hours apart both must fit: what is shown to have left in each hour, and what the balance changed by. All
-amounts are positive and each payment shown is proven, so nothing can be left out: not one, and not two that cancel each other. What waits for
-a person is in no hour's sum. So the record counts the payments that began to wait, and those that wait no more.
-A longer statement is a chain of such parts, each record the end of one and the beginning of the next.
-Decided here: the checks. Not here: the file (`statement_file`), how the proofs come together (the books, a wallet).
+A statement has an account's certified records at two or more points in time, and every payment that
+settled or was held between them. A record contains the balances and the hourly outgoing totals of
+the last 25 hours (docs/formats.md, section 5). Between two records at most 24 hours apart, the
+listed payments must explain both each hourly total and the change in balance. All amounts are
+positive and every payment is proven, so none can be omitted, not even two that cancel out. Held
+payments are not in the hourly totals, so the record also counts how many were held and resolved.
+
+A longer statement is a chain of such intervals. The file format is in
+`tallystick.network.proofs.statement_file`; the books service or a wallet collects the proofs.
 """
 
 from bisect import bisect_right
@@ -49,30 +52,38 @@ from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import Genesis
 
 PART_MS_MAX: Final = 86_400_000
-"""Between two records: what left the account longer ago is no more in the later one."""
+"""The maximum time between two consecutive records, because a record keeps only recent totals."""
 HOUR_MS: Final = 3_600_000
 
 _CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
 )
-"""Of whose outcomes this release knows what they move."""
+"""The outcome causes whose effect on balances this release understands."""
 
 T = TypeVar("T")
 Sums: TypeAlias = dict[tuple[str, int], int]
-"""(asset, hour) → what left the account."""
+"""Outgoing totals in minor units, keyed by (asset, hour)."""
 
 
 def verify_statement(statement: ProvenStatement, genesis: Genesis) -> Verdict:
-    """Check a statement against the genesis document and nothing else.
+    """Verify an account statement offline, trusting only the genesis document.
 
-    `ok` says that the account held this and that no payment that settled in between is missing. Its last check says of which time, and
-    what it does not prove.
+    Args:
+        statement: The statement and its proofs.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the balances are authentic and no settled payment is
+        missing. Its last check states the period covered and what is not proven.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
     """
     return check_statement(Verifier(genesis), statement)
 
 
 def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
-    """The same by a verifier that remembers the member sets that it has seen."""
+    """Like `verify_statement`, but with an existing `Verifier` that caches validator sets."""
     reading = _Reading(verifier, statement)
     checks = run(
         [
@@ -95,7 +106,7 @@ def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
 
 
 class Placed(NamedTuple):
-    """What one payment did to the account, and in which block."""
+    """A payment's effect on the account, with its block height and hour."""
 
     height: int
     hour: int
@@ -103,7 +114,9 @@ class Placed(NamedTuple):
 
 
 class _Reading:
-    """One statement while it is checked, step by step: each needs what the ones before have found to be true."""
+    """The checks of one statement. They must run in order, because each relies on the earlier
+    ones.
+    """
 
     def __init__(self, verifier: Verifier, statement: ProvenStatement) -> None:
         self._verifier, self._statement = verifier, statement
@@ -113,14 +126,18 @@ class _Reading:
         self.assurance: str | None = None
 
     def check_records(self) -> str:
-        """Each record stands in a certified state."""
+        """Check that each account record is part of a certified state."""
         statement = self._statement
         proofs = [each.block for each in statement.records]
         proofs += [each.block for each in statement.blocks]
-        expect(not any(proof.epochs for proof in proofs), "a block names changes of members itself")
+        expect(
+            not any(proof.epochs for proof in proofs),
+            "a block proof in a statement must not contain its own validator set changes",
+        )
         newest = max(proof.certificate.epoch for proof in proofs)
         expect(
-            len(statement.epochs) == newest, "the changes of members are not those of the blocks"
+            len(statement.epochs) == newest,
+            "the number of validator set changes does not match the blocks' epochs",
         )
         for each in statement.records:
             key, block = ACCOUNT_KEY + statement.account, self._whole(each.block)
@@ -129,25 +146,28 @@ class _Reading:
             self.headers.append(each.block.header)
             self._contents.append(contents_of(each.value))
             self.assurance = verdict.assurance
-        expect(statement.records[-1].value is not None, "there is no such account")
-        return f"{len(self.headers)} records of the account stand in certified states"
+        expect(statement.records[-1].value is not None, "the account does not exist")
+        return f"{len(self.headers)} account records are included in certified states"
 
     def check_period(self) -> str:
-        """No part is too long for what the records remember."""
+        """Check that consecutive records are in order and at most 24 hours apart."""
         for earlier, later in pairwise(self.headers):
-            expect(
-                earlier.height < later.height, "the records are not in the order of their blocks"
-            )
+            expect(earlier.height < later.height, "the records are not in block order")
             apart_ms = later.time_ms - earlier.time_ms
             expect(
                 0 <= apart_ms <= PART_MS_MAX,
                 f"the records at heights {earlier.height} and {later.height} are more than 24 hours apart",
             )
         first, last = self.headers[0], self.headers[-1]
-        return f"no two neighbours are more than 24 hours apart, from {first.time_ms} to {last.time_ms} ms"
+        return (
+            f"consecutive records are at most 24 hours apart, from {first.time_ms} to "
+            f"{last.time_ms} ms"
+        )
 
     def check_payments(self) -> str:
-        """Each payment is genuine, has settled or waited, is the account's, and stands once, in its place."""
+        """Check that each payment is authentic, settled or held, in order, and involves the
+        account.
+        """
         statement, before = self._statement, (self.headers[0].height + 1, -1)
         for each in statement.blocks:
             block, header = self._whole(each.block), each.block.header
@@ -155,7 +175,7 @@ class _Reading:
                 outcome = OUTCOME.decode(entry.outcome)
                 place = header.height, outcome.index
                 where = f"the payment at {header.height}-{outcome.index}"
-                expect(before < place, f"{where} is not in its order, or stands twice")
+                expect(before < place, f"{where} is out of order or appears twice")
                 paths = entry.transaction_path, entry.outcome_path
                 receipt = receipt_of(
                     entry.transaction, block, item_of(entry.outcome, *paths, findings=b"")
@@ -166,18 +186,21 @@ class _Reading:
                     verdict.status is Status.SETTLED
                     or outcome.status in INTERIM
                     or ended_later(outcome),
-                    f"{where} did not settle, and never waited",
+                    f"{where} did not settle and was never held",
                 )
-                expect(outcome.cause in _CAUSES, f"{where} has an outcome of a later release")
+                expect(
+                    outcome.cause in _CAUSES,
+                    f"{where} has an outcome that requires a newer release to verify",
+                )
                 moved = moved_by(statement.account, entry.transaction, outcome)
-                expect(moved is not NOTHING, f"{where} moved nothing of this account")
+                expect(moved is not NOTHING, f"{where} does not affect this account")
                 self._moved.append(Placed(header.height, header.time_ms // HOUR_MS, moved))
                 before = place
         expect(before[0] <= self.headers[-1].height, "a payment is later than the last record")
-        return f"{len(self._moved)} payments are genuine, and have settled or waited"
+        return f"{len(self._moved)} payments are authentic, and settled or were held"
 
     def check_balances(self) -> str:
-        """In each part, opening + in - out = closing."""
+        """Check that opening balance + credits - debits = closing balance in each interval."""
         for earlier, later, moved in self._parts():
             held, height = (
                 Counter(dict(self._contents[earlier].balances)),
@@ -187,12 +210,12 @@ class _Reading:
                 held[each.moved.asset] += each.moved.in_minor - each.moved.out_minor
             expect(
                 _without_zeros(held) == _without_zeros(dict(self._contents[later].balances)),
-                f"the payments do not lead to the balances at height {height}: some are missing",
+                f"the payments do not add up to the balances at height {height}: some are missing",
             )
-        return "the payments lead from each record's balances to the next one's"
+        return "the payments account for every change in balance between the records"
 
     def check_hours(self) -> str:
-        """In each part, what left in each hour is what the later record says."""
+        """Check that the listed payments add up to the hourly outgoing totals in each interval."""
         for earlier, later, moved in self._parts():
             begin = self.headers[earlier].time_ms // HOUR_MS
             sent = Counter(_sent(self._contents[earlier], begin))
@@ -201,17 +224,19 @@ class _Reading:
             said = _sent(self._contents[later], begin)
             expect(
                 max(said.values(), default=0) < bounds.AMOUNT_MINOR_MAX,
-                "so much left within an hour that its sum says nothing more",
+                "an hourly total has reached the largest amount, so completeness cannot be proven",
             )
             expect(
                 _without_zeros(sent) == _without_zeros(said),
-                f"other sums left the account before height {self.headers[later].height}: "
+                f"the hourly totals before height {self.headers[later].height} do not match: "
                 "payments are missing whose amounts cancel each other",
             )
-        return "what left in each hour is what the records say"
+        return "the hourly outgoing totals match the records"
 
     def check_waits(self) -> str:
-        """In each part, as many payments of the account began to wait, and ended, as its records say."""
+        """Check that the numbers of held and resolved payments match the records in each
+        interval.
+        """
         for earlier, later, moved in self._parts():
             first, last = self._contents[earlier], self._contents[later]
             shown = [
@@ -220,25 +245,28 @@ class _Reading:
             ]
             expect(
                 shown == [last.began - first.began, last.ended - first.ended],
-                f"payments are missing that waited for a person before height {self.headers[later].height}",
+                f"held payments are missing before height {self.headers[later].height}",
             )
         last = self._contents[-1]
-        return f"no payment that waited is missing; {last.began - last.ended} wait at the end"
+        return f"no held payment is missing; {last.began - last.ended} are still held at the end"
 
     def conclusion(self) -> str:
-        """What follows, and what does not."""
+        """Return a summary of what the statement does and does not prove."""
         first, last = self.headers[0].height, self.headers[-1].height
         return (
-            f"so no payment that settled or waited after height {first} and up to height {last} is missing. "
-            "Other payments that did not settle are not shown, and nothing says that there were none"
+            f"no payment that settled or was held after height {first} and up to height {last} "
+            "is missing. Other payments that did not settle are not listed, and the statement "
+            "does not prove that there were none"
         )
 
     def _whole(self, block: BlockProof) -> BlockProof:
-        """The block's proof with the changes of members that lead to its certificate."""
+        """Return a block proof with the validator set changes that its certificate needs
+        restored.
+        """
         return replace(block, epochs=self._statement.epochs[: block.certificate.epoch])
 
     def _parts(self) -> Iterator[tuple[int, int, list[Placed]]]:
-        """For each two neighbouring records their numbers, and what moved between them."""
+        """Yield the indexes of each pair of consecutive records, with the payments between them."""
         for later in range(1, len(self.headers)):
             begin, end = (
                 bisect_right(self._moved, self.headers[at].height, key=lambda each: each.height)
@@ -253,7 +281,7 @@ def _held(verdict: Verdict, where: str) -> None:
 
 
 def _sent(contents: AccountContents, begin: int) -> Sums:
-    """What left in each hour from `begin` on."""
+    """Return a record's outgoing totals for each hour from `begin` onwards."""
     return {
         (asset, hour): minor
         for asset, sent in contents.sent

@@ -1,7 +1,8 @@
-"""The file of a statement with proofs: an account's records at two or more moments, and the payments that settled between them.
+"""The file format of verifiable account statements.
 
-Decided here: what stands in it, and how account proofs and receipts become one. Whatever all of them share stands once.
-Not here: what it proves (`statement`).
+A statement combines an account's records at two or more points in time with the receipts of the
+payments between them. Shared data appears only once. Verification is in
+`tallystick.network.proofs.statement`.
 """
 
 from collections import Counter
@@ -34,10 +35,13 @@ from tallystick.network.wire.transactions.codec import decode
 
 FORMAT: Final = "tallystick/statement"
 RECORDS_MAX: Final = 367
-"""One a day for a year, and the one before."""
+"""The maximum records in a statement: one per day for a year, plus the opening record."""
 BLOCKS_MAX: Final = 65_536
 STATEMENT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of the file: about 10,000 payments. A longer statement is several files, each beginning with the record that ends the one before."""
+"""The maximum size of a statement file, enough for about 10,000 payments.
+
+A longer statement is split into files, each starting with the last record of the previous one.
+"""
 
 T = TypeVar("T")
 Minor = Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
@@ -45,58 +49,61 @@ Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 
 
 class StatementRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The account after a block: `ProvenRecord` without what all of a statement share."""
+    """An account's record after one block: a `ProvenRecord` without the statement's shared data."""
 
     value: bytes | None
-    """None: it did not exist yet."""
+    """The encoded account, or None if it did not exist yet."""
     blind: Hash
     state: StateProof
     block: BlockProof
-    """Without its epochs."""
+    """The block proof, with its `epochs` removed."""
 
 
 class StatementEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A payment's own part of its receipt."""
+    """One payment in a statement: its receipt without the block proof."""
 
     transaction: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
     outcome: Annotated[bytes, Meta(max_length=OUTCOME.bytes_max)]
-    """Encoded, as it is hashed."""
+    """The encoded outcome, exactly as it is hashed."""
     transaction_path: Path
     outcome_path: Path
 
 
 class StatementBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The payments of one block."""
+    """A statement's payments from one block, with that block's proof."""
 
     block: BlockProof
-    """Without its epochs."""
+    """The block proof, with its `epochs` removed."""
     entries: Annotated[
         tuple[StatementEntry, ...], Meta(min_length=1, max_length=bounds.BLOCK_TRANSACTIONS_MAX)
     ]
 
 
 class ProvenStatement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One statement, complete."""
+    """An account statement with the proofs needed to verify it offline with `verify_statement`."""
 
     format: Literal["tallystick/statement"]
     version: Literal[1]
     account: Bytes20
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
-    """From genesis to the newest certificate's; a certificate of epoch e needs the first e of them."""
+    """The validator set changes up to the newest certificate. Epoch e needs the first e of them."""
     records: Annotated[tuple[StatementRecord, ...], Meta(min_length=2, max_length=RECORDS_MAX)]
-    """In the order of their heights."""
+    """The account's records, by ascending height."""
     blocks: Annotated[tuple[StatementBlock, ...], Meta(max_length=BLOCKS_MAX)]
-    """With every payment that settled, began to wait or waits no more after the first record's block, up to and including the last one's."""
+    """Every payment that settled, was held or was resolved in the period.
+
+    The period starts after the first record's block and includes the last record's block.
+    """
 
     def __repr__(self) -> str:
-        """What it says; `statement_to_bytes` writes all of it."""
+        """Return a short summary. Use `statement_to_bytes` for the full statement."""
         first, last = (self.records[at].block.header.height for at in (0, -1))
         count = sum(len(block.entries) for block in self.blocks)
         return f"ProvenStatement(account={self.account.hex()}, heights={first}-{last}, payments={count})"
 
 
 class SentByHour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What left an account of one asset, as its record keeps it."""
+    """An account's hourly outgoing totals for one asset, as stored in its record."""
 
     hour: Hour
     current_minor: Minor
@@ -105,7 +112,7 @@ class SentByHour(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class AccountContents(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An account's record, as far as a statement reads it."""
+    """A decoded account record, as used for verifying statements."""
 
     format: Literal[1]
     participant: int
@@ -116,9 +123,12 @@ class AccountContents(Struct, array_like=True, frozen=True, forbid_unknown_field
     balances: tuple[tuple[AssetCode, Minor], ...]
     sent: tuple[tuple[AssetCode, SentByHour], ...]
     began: Minor = 0
-    """How many of its payments have ever begun to wait. Only a record with such a payment has this and the next field."""
+    """The number of the account's payments that have ever been held.
+
+    The record includes `began` and `ended` only after the first hold.
+    """
     ended: Minor = 0
-    """How many of them wait no more."""
+    """The number of held payments that have been resolved."""
 
 
 STATEMENT: Final = Codec(ProvenStatement, bytes_max=STATEMENT_BYTES_MAX)
@@ -126,7 +136,7 @@ CONTENTS: Final = Codec(AccountContents, bytes_max=65_536)
 
 
 class AssetTotals(Struct, frozen=True):
-    """opening + came in - went out = closing, in minor units."""
+    """A statement's totals for one asset in minor units, where opening + in - out = closing."""
 
     asset: str
     opening_minor: int
@@ -138,8 +148,10 @@ class AssetTotals(Struct, frozen=True):
 def statement_of(
     account: bytes, records: Sequence[ProvenRecord], receipts: Iterable[Receipt]
 ) -> ProvenStatement:
-    """Join account proofs and the receipts of what moved money or ended a wait between them (`moved_by`), both in ledger order. Nothing is
-    checked."""
+    """Assemble an unverified statement from account proofs and receipts, both in ledger order.
+
+    The receipts must be those that affected the account between the records (see `moved_by`).
+    """
     receipts = list(receipts)
     proofs = [each.block for each in records] + [each.block for each in receipts]
     epochs = max((proof.epochs for proof in proofs), key=len, default=())
@@ -166,17 +178,41 @@ def statement_of(
 
 
 def statement_to_bytes(statement: ProvenStatement) -> bytes:
-    """The file: JSON with names, bytes as lower-case hex."""
+    """Serialize an account statement as a JSON file.
+
+    Args:
+        statement: The statement to serialize.
+
+    Returns:
+        UTF-8 JSON with named fields and bytes as lowercase hex.
+    """
     return readable.to_json(statement)
 
 
 def statement_from_bytes(data: bytes) -> ProvenStatement:
-    """The statement of a file, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+    """Parse an account statement file. This does not verify it; use `verify_statement` for that.
+
+    Args:
+        data: The contents of the file.
+
+    Returns:
+        The unverified statement.
+
+    Raises:
+        Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
+    """
     return readable.from_json(data, ProvenStatement, STATEMENT_BYTES_MAX)
 
 
 def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
-    """What the statement comes to, by asset. It holds if `verify_statement` says so."""
+    """Compute a statement's opening balance, credits, debits and closing balance for each asset.
+
+    Args:
+        statement: A statement that `verify_statement` has accepted.
+
+    Returns:
+        The totals in minor units, sorted by asset code.
+    """
     first, last = (contents_of(statement.records[at].value) for at in (0, -1))
     opening, closing = dict(first.balances), dict(last.balances)
     came: Counter[str] = Counter()
@@ -194,33 +230,38 @@ def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
 
 
 def contents_of(value: bytes | None) -> AccountContents:
-    """What a record says; of an account that did not exist yet: nothing."""
+    """Decode an account record. None, for an account that did not exist yet, gives an empty
+    account.
+    """
     if value is None:
         return AccountContents(1, 0, 0, 0, 0, (), (), ())
-    return CONTENTS.decode_own(value)  # a certified state has these very bytes
+    return CONTENTS.decode_own(value)  # the bytes come from a certified state
 
 
 class Moved(NamedTuple):
-    """What one outcome did to an account."""
+    """The effect of one outcome on an account."""
 
     asset: str = ""
     in_minor: int = 0
     out_minor: int = 0
     sent_minor: int = 0
-    """The part of `out_minor` that the record counts by the hour: what waits for a person is not in it."""
+    """The part of `out_minor` that counts towards the hourly totals, which exclude held
+    payments.
+    """
     began: int = 0
-    """1 if a payment of the account began to wait."""
+    """1 if the outcome put one of the account's payments on hold."""
     ended: int = 0
-    """1 if it waits no more, whoever has the money now."""
+    """1 if the outcome resolved one of the account's held payments, in either direction."""
 
 
 NOTHING: Final = Moved()
 
 
 def moved_by(account: bytes, raw: bytes, outcome: Outcome) -> Moved:
-    """Return what a transaction with this outcome did to the account.
+    """Return the effect of a transaction's outcome on `account`.
 
-    The money of a payment leaves when it begins to wait. It comes to the payee when it settles, else back to the payer.
+    A held payment is debited when the hold starts. It is credited to the payee if it settles, and
+    back to the payer otherwise.
     """
     transaction = decode(raw)
     if not isinstance(transaction, MovesMoney):

@@ -1,8 +1,11 @@
-"""The history of links as static files that any web server serves, and proofs from them (C2SP tlog-tiles).
+"""The block hash history as static files that any web server can serve (C2SP tlog-tiles).
 
-Level 0 tiles are 256 leaf hashes, a tile above holds the roots of 256 full tiles below; entry bundles hold the links themselves.
-A full tile never changes, so it may be cached for ever; the rightmost ones are partial and named by their width. Decided here: names,
-contents, and what of a stranger's files is believed: nothing but what leads to a checkpoint's root. Not here: folders, HTTP.
+A level 0 tile has 256 leaf hashes, and a higher tile has the roots of 256 full tiles below it.
+Entry bundles hold the block hashes themselves. Full tiles never change and can be cached
+indefinitely. The rightmost tiles are partial, and their names include their width.
+
+Tiles are untrusted: data is accepted only if it hashes to a checkpoint's root. The caller provides
+file or HTTP access.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,20 +25,22 @@ from tallystick.network.wire.faults import Refused, invariant
 from tallystick.network.wire.reasons import RejectReason
 
 WIDTH: Final = 256
-"""Hashes of a full tile."""
+"""The number of hashes in a full tile."""
 
 HASH_BYTES: Final = 32
 LINK_BYTES: Final = 32
 ENTRY_BYTES: Final = 2 + LINK_BYTES
-"""A link behind its length."""
+"""The size of a bundle entry: a 2-byte length followed by a block hash."""
 
 Fetch = Callable[[str], bytes]
-"""Path under the log's prefix → content. May raise `Refused` or `OperationalError`."""
+"""A function that returns the file at a path in the log. May raise `Refused` or
+`OperationalError`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Tile:
-    """One file of hashes; `level` None: a bundle of entries."""
+    """The coordinates of a tile of hashes or, if `level` is None, of an entry bundle."""
 
     level: int | None
     index: int
@@ -47,28 +52,34 @@ class Tile:
 
     @property
     def length_bytes(self) -> int:
-        """The length of its content."""
+        """The size of the tile's content in bytes."""
         return self.width * (ENTRY_BYTES if self.level is None else HASH_BYTES)
 
     @property
     def path(self) -> str:
-        """Its name under the log's prefix."""
+        """The tile's path relative to the log's prefix."""
         level = "entries" if self.level is None else str(self.level)
         partial = "" if self.full else f".p/{self.width}"
         return f"tile/{level}/{index_path(self.index)}{partial}"
 
     def content(self, log: Log, links: Sequence[bytes]) -> bytes:
-        """Its bytes, from a log of at least its leaves. `links`: all of the log's."""
+        """Return the tile's bytes from a log that covers it. `links` holds all of the log's block
+        hashes.
+        """
         start = self.index * WIDTH
         if self.level is not None:
             return log.nodes(8 * self.level, start, self.width)
         bundle = links[start : start + self.width]
-        invariant(len(bundle) == self.width, "links are missing for a bundle", index=self.index)
+        invariant(
+            len(bundle) == self.width,
+            "block hashes are missing for an entry bundle",
+            index=self.index,
+        )
         return b"".join(len(link).to_bytes(2, "big") + link for link in bundle)
 
 
 def index_path(index: int) -> str:
-    """1234067 → x001/x234/067."""
+    """Format a tile index as a path, for example 1234067 as x001/x234/067."""
     parts = [f"{index % 1000:03}"]
     while index := index // 1000:
         parts.append(f"x{index % 1000:03}")
@@ -76,7 +87,7 @@ def index_path(index: int) -> str:
 
 
 def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
-    """The files of a log of `size` leaves, but for the full ones that a log of `since` leaves has already."""
+    """Yield the tiles of a log with `size` leaves, except those already full at `since` leaves."""
     level, count, had = 0, size, since
     while count:
         full, rest = divmod(count, WIDTH)
@@ -90,7 +101,7 @@ def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
 
 
 class TileLog(Proving):
-    """A log that is read from tiles. It proves what they say; whether that is true, a checkpoint's root decides."""
+    """A Merkle log read from untrusted tiles. Verify its proofs against a checkpoint's root."""
 
     __slots__ = ("_fetch", "_tiles")
 
@@ -108,14 +119,16 @@ class TileLog(Proving):
         return root_of([hashes[32 * each : 32 * each + 32] for each in range(at, at + count)])
 
     def link(self, height: int) -> bytes:
-        """What the bundles say stands at this height."""
-        invariant(0 <= height < self.size, "the log is not that long", height=height)
+        """Return the unverified block hash at `height` from the entry bundles."""
+        invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
         index, at = divmod(height, WIDTH)
         tile = Tile(None, index, min(WIDTH, self.size - index * WIDTH))
         bundle = self._content(tile)
         entry = bundle[at * ENTRY_BYTES : (at + 1) * ENTRY_BYTES]
         if entry[:2] != LINK_BYTES.to_bytes(2, "big"):
-            raise Refused(RejectReason.BAD_PROOF, f"{tile.path} holds an entry that is no link")
+            raise Refused(
+                RejectReason.BAD_PROOF, f"{tile.path} contains an entry that is not a block hash"
+            )
         return entry[2:]
 
     def _tile_at(self, level: int, index: int) -> Tile:
@@ -129,7 +142,10 @@ class TileLog(Proving):
         return known
 
     def _fetched(self, tile: Tile) -> bytes:
-        """A partial tile is the beginning of the full one, which may have taken its place (tlog-tiles, "Partial Tiles")."""
+        """Fetch a tile, falling back to the full tile that may have replaced a partial one.
+
+        See "Partial Tiles" in the tlog-tiles specification.
+        """
         try:
             content = self._fetch(tile.path)
         except Refused:
@@ -139,11 +155,13 @@ class TileLog(Proving):
             if not content:
                 raise
         if len(content) != tile.length_bytes:
-            raise Refused(RejectReason.BAD_PROOF, f"{tile.path} has another length than a tile's")
+            raise Refused(RejectReason.BAD_PROOF, f"{tile.path} has the wrong length for this tile")
         return content
 
     def _of_full(self, tile: Tile) -> bytes:
-        """What a partial tile held, from the full one; empty if that is not there either."""
+        """Return a partial tile's content from the full tile, or empty bytes if that is
+        unavailable.
+        """
         full = replace(tile, width=WIDTH)
         try:
             content = self._fetch(full.path)
@@ -153,24 +171,30 @@ class TileLog(Proving):
 
 
 def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
-    """The link at `height` as the log under `head` holds it, or `Refused(BAD_PROOF)`."""
+    """Return the block hash at `height`, verified against `head`, or raise `Refused(BAD_PROOF)`."""
     if not 0 <= height < head.size:
         raise Refused(RejectReason.BAD_PROOF, f"the log ends at height {head.size - 1}")
     log = TileLog(fetch, head.size)
     link, path = log.link(height), log.path(height, head.size)
     if not verify_inclusion(leaf_hash(link), height, head.size, path, head.root):
         raise Refused(
-            RejectReason.BAD_PROOF, f"the tiles do not lead from height {height} to the root"
+            RejectReason.BAD_PROOF,
+            f"the tiles for height {height} do not match the checkpoint's root",
         )
     return link
 
 
 def prove_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
-    """`Refused(BAD_PROOF)` unless the tiles prove that the newer log begins with the older."""
+    """Raise `Refused(BAD_PROOF)` unless the tiles prove that `older` is a prefix of `newer`."""
     if older.origin != newer.origin:
-        raise Refused(RejectReason.BAD_PROOF, "the checkpoints are of two logs")
+        raise Refused(RejectReason.BAD_PROOF, "the checkpoints belong to different logs")
     if not 1 <= older.size <= newer.size:
-        raise Refused(RejectReason.BAD_PROOF, "the older log is longer, or empty")
+        raise Refused(
+            RejectReason.BAD_PROOF, "the older checkpoint is empty or larger than the newer one"
+        )
     proof = TileLog(fetch, newer.size).consistency(older.size, newer.size)
     if not verify_consistency(older.size, newer.size, older.root, newer.root, proof):
-        raise Refused(RejectReason.BAD_PROOF, "the newer log does not begin with the older one")
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            "the checkpoints are inconsistent: the newer log does not extend the older one",
+        )

@@ -1,6 +1,7 @@
-"""The result of a verification: each check in order, with a sentence that says why it holds or fails.
+"""The result of verifying a proof, with a message for each check, and the matching exit codes.
 
-Decided here: the first check that fails ends the verdict, whose other fields are then empty; the exit codes. Not here: the checks (`verify`).
+Verification stops at the first failed check, and the result's other fields are then empty. The
+checks are in `tallystick.network.proofs.verify`.
 """
 
 from collections.abc import Callable, Iterable
@@ -15,50 +16,83 @@ from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reasons import RejectReason
 
 EXIT_VERIFIED: Final = 0
-"""Genuine and final: settled, rejected, expired, or never ordered, as the verdict says."""
+"""The exit code for a valid proof of a final outcome: settled, rejected, expired or never
+ordered.
+"""
 EXIT_NOT_VERIFIED: Final = 1
-"""Not genuine, or not readable."""
+"""The exit code for a proof that is invalid or unreadable."""
 EXIT_INTERIM: Final = 3
-"""Genuine, but true "as of height h" only: the payment waits, and how it ends is not known yet."""
+"""The exit code for a valid proof of an interim outcome. The payment was still pending at that
+height.
+"""
 
 T = TypeVar("T")
 Step: TypeAlias = tuple[str, Callable[[], str]]
-"""A check: its name, and a function that returns a sentence why it holds, or raises `Refused` with why it fails."""
+"""A named check. Its function returns a success message or raises `Refused`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One check: its name, whether it held, and a sentence that says why."""
+    """The result of one verification step.
+
+    Attributes:
+        name: The step's stable name, such as "certificate".
+        ok: Whether the step passed.
+        sentence: Why the step passed or failed. Also available as `message`.
+    """
 
     name: str
     ok: bool
     sentence: str
 
+    @property
+    def message(self) -> str:
+        """A human-readable explanation of why the step passed or failed. An alias of `sentence`."""
+        return self.sentence
+
 
 @dataclass(frozen=True, slots=True)
 class Verdict(Paying):
-    """The checks in order, and what the evidence proves. Unless `ok`, the other fields are None.
+    """The result of verifying a receipt or another proof.
 
-    `ok` says that the evidence is genuine. Read `payer`, `payee`, `amount`, `asset` and `id` to see which payment it is about.
+    `ok` means that the proof is authentic, not that a payment succeeded. Check `status`, and read
+    `payer`, `payee`, `amount`, `asset` and `id` to see which payment it covers. If `ok` is False,
+    the optional fields are None.
+
+    Attributes:
+        ok: Whether every check passed.
+        exit_code: 0 for a final result, 3 for an interim one, or 1 if verification failed.
+        checks: The checks that ran, in order, ending with the first failure if there is one.
+        height: The height of the proven block.
+        status: The transaction's status, or None if the proof is not a receipt.
     """
 
     ok: bool
     exit_code: int
     checks: tuple[Check, ...]
     assurance: str | None = None
-    """BFT: false only if at least a third of the members signed something false. CFT: the members only crash, and a
-    majority signed; one that lies can make it false."""
+    """The fault model behind the proof.
+
+    "BFT": the proof can be false only if at least a third of the validators signed something false.
+    "CFT": a majority signed and validators are assumed only to crash, so a single malicious one can
+    make it false.
+    """
     height: int | None = None
     time_ms: int | None = None
-    """The block's time."""
+    """The block time, in milliseconds since the Unix epoch."""
     status: Status | None = None
     reason: RejectReason | None = None
-    """Why it was not settled; None when settled, or when the verdict is about an account or an absence."""
+    """Why the transaction did not settle. None if it settled or the proof is not a receipt."""
     consumed: bool | None = None
-    """Whether this outcome is the digest's own. False: the account's keys did not sign these bytes, which
-    anybody may have sent, so the payer's transaction may still be ordered and settle."""
+    """Whether this outcome applies to the transaction's digest.
+
+    False means that the account's keys did not sign this copy, which any party could have sent. The
+    payer's own transaction may then still be ordered and settle.
+    """
     payment: Payment | None = None
-    """What the signed bytes pay; None for those that move no money. It was paid only if `status` says settled."""
+    """The payment details, or None for a non-payment. The money moved only if `status` is
+    SETTLED.
+    """
 
     def __bool__(self) -> bool:
         """Return False if verification failed, or if it proves a payment that did not settle."""
@@ -66,12 +100,14 @@ class Verdict(Paying):
 
     @property
     def failed(self) -> Check | None:
-        """The check that did not hold."""
+        """The check that failed, or None if verification succeeded."""
         return None if self.ok else self.checks[-1]
 
     @property
     def id(self) -> PaymentId | None:
-        """Under which the payer paid: 32 bytes; `payment.id_of` gives those of a reference."""
+        """The 32-byte payment id, or None for a non-payment. `id_of` converts a reference to this
+        form.
+        """
         return None if self.payment is None else self.payment.id
 
     def __str__(self) -> str:
@@ -84,13 +120,13 @@ class Verdict(Paying):
 
 
 def expect(condition: bool, sentence: str) -> None:
-    """`Refused(BAD_PROOF)` with the sentence, unless the condition holds."""
+    """Raise `Refused(BAD_PROOF)` with the message `sentence` if `condition` is false."""
     if not condition:
         raise Refused(RejectReason.BAD_PROOF, sentence)
 
 
 def run(steps: Iterable[Step]) -> tuple[Check, ...]:
-    """The checks of `steps`, up to the first that fails."""
+    """Run verification steps in order until one fails, and return their results."""
     checks = []
     for name, step in steps:
         try:
@@ -102,6 +138,9 @@ def run(steps: Iterable[Step]) -> tuple[Check, ...]:
 
 
 def well_formed(codec: Codec[T], value: T) -> str:
-    """Structs made in memory are not checked against their bounds; decoding them is."""
-    expect(codec.decode(codec.encode(value)) == value, "the evidence is not of its own form")
+    """Validate an in-memory struct's types and limits by encoding and decoding it."""
+    expect(
+        codec.decode(codec.encode(value)) == value,
+        "the proof has a field with an invalid type or value",
+    )
     return "every field is of its type and within its bounds"

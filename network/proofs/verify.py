@@ -1,8 +1,13 @@
-"""Verifies evidence against the genesis document, without a network, and returns a verdict with its reasons.
+"""Offline verification of receipts and state proofs against the genesis document.
 
-Decided here: which checks make a receipt, or a statement about an account, genuine, and in which order. It imports
-only `network.wire` and `network.proofs`, so an auditor can read all of it.
-Not here: what an outcome may say (`outcomes`), exit codes (`verdict`), the file form (`document`), whether a key may spend (a quorum's execution decided that).
+This module defines the checks and their order. It imports only `tallystick.network.wire` and
+`tallystick.network.proofs`, so that an auditor can read all of the code involved. It does not check
+whether a key was authorized for an account, because the quorum established that during execution.
+
+Outcome rules are in `tallystick.network.proofs.outcomes`, exit codes in
+`tallystick.network.proofs.verdict` and file formats in `tallystick.network.proofs.document`. Most
+check messages are published in `tests/vectors/receipts.json` and repeated by the JavaScript
+verifier.
 """
 
 from collections.abc import Callable
@@ -59,7 +64,7 @@ from tallystick.network.wire.transactions.codec import begins_with, body_id, dec
 from tallystick.network.wire.transactions.fields import field_fault
 
 ACCOUNT_KEY: Final = b"account/"
-"""Key of an account's record in the state map, before its 20 bytes."""
+"""The prefix of an account's state key, which is followed by the 20-byte account id."""
 
 T = TypeVar("T")
 _ASSURANCE: Final = {"pbft": "BFT", "raft": "CFT"}
@@ -75,11 +80,27 @@ def verify_receipt(
     asset: str | None = None,
     reference: PaymentId | bytes | str | None = None,
 ) -> Verdict:
-    """Check one receipt against the genesis document and nothing else. `ok` says that it is genuine.
+    """Verify a receipt offline, trusting only the genesis document.
 
-    A genuine receipt may be of another payment, or of one that was rejected. Say what you expect, and `ok` also means that the payment
-    has settled and is the expected one; otherwise the last check is named after what differs. `payee` and
-    `payer`: 20 bytes or 40 hex digits; `amount`: "12.50" or a Decimal; `reference`: the payment's id, as text or 32 bytes.
+    An authentic receipt can belong to a different payment or to a rejected one. If you pass any
+    expected value, verification also requires that the payment settled and matches it. A mismatch
+    is reported as a failed check that is named after the field.
+
+    Args:
+        receipt: The receipt to verify.
+        genesis: The network's genesis document.
+        payee: The expected payee account, as 20 bytes or 40 hex digits.
+        payer: The expected payer account, as 20 bytes or 40 hex digits.
+        amount: The expected amount in major units, such as "12.50" or a `Decimal`.
+        asset: The expected asset code, such as "USD".
+        reference: The expected payment id, as text or 32 bytes.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the receipt is authentic and matches all expected
+        values. An invalid receipt gives a failed verdict, not an exception.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
     """
     verifier = Verifier(genesis)
     return verifier.expected(
@@ -95,12 +116,31 @@ def verify_account(
     block: BlockProof,
     genesis: Genesis,
 ) -> Verdict:
-    """Check that the record of `account` (20 bytes) was `value` after the block; None: did not exist."""
+    """Verify offline that an account's state record had a given value after a block.
+
+    Args:
+        account: The 20-byte account id.
+        value: The encoded record, or None to verify that the account did not exist.
+        blind: The record's 32-byte blinding value, or zeros if `value` is None.
+        proof: The Merkle proof from the record to the block's state root.
+        block: The proof that the block is final.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the proof is valid.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
     return Verifier(genesis).record(ACCOUNT_KEY + account, value, blind, proof, block)
 
 
 class Verifier:
-    """Verifies evidence of one network. It caches the last block proof, so the receipts of one block verify it once."""
+    """Verifies proofs for one network.
+
+    It caches the most recent block proof, so consecutive receipts from one block verify it only
+    once.
+    """
 
     __slots__ = (
         "_block",
@@ -116,7 +156,9 @@ class Verifier:
     )
 
     def __init__(self, genesis: Genesis) -> None:
-        """`Refused(BAD_FIELD)` if the genesis document names no usable member set."""
+        """Create a verifier. Raises `Refused(BAD_FIELD)` if `genesis` has no valid validator
+        set.
+        """
         hash_ = genesis_hash(genesis)
         self.genesis = genesis
         self.chain = chain_of(hash_)
@@ -126,21 +168,23 @@ class Verifier:
         keys = tuple(each.key for each in genesis.checkpoint_keys)
         self._newest = EpochMembers(0, genesis.members, keys)
         self._epochs: tuple[EpochStep, ...] | None = ()
-        """The changes of members that lead to `_members`; None if the last ones did not verify."""
+        """The validator set changes that lead to `_members`, or None if the last ones failed to
+        verify.
+        """
         self._block: BlockProof | None = None
         self._block_checks: tuple[Check, ...] = ()
 
     @property
     def newest(self) -> EpochMembers:
-        """The members of the latest epoch that any verified evidence has shown."""
+        """The validator set of the latest epoch seen in any verified proof."""
         return self._newest
 
     def digest(self, transaction: Transaction) -> bytes:
-        """The 32 bytes that the account's keys sign."""
+        """Return the 32-byte EIP-712 digest of a transaction on this network."""
         return self._digester.digest(transaction)
 
     def receipt(self, receipt: Receipt) -> Verdict:
-        """The verdict on one receipt."""
+        """Verify a receipt and return the result."""
         checks = run([("form", lambda: well_formed(RECEIPT, receipt))])
         if checks[-1].ok:
             checks += self._block_proof(receipt.block)
@@ -154,12 +198,12 @@ class Verifier:
         return verdict if payment is None else replace(verdict, payment=payment)
 
     def expected(self, verdict: Verdict, expected: Expected) -> Verdict:
-        """The same verdict, or one that is not `ok` if the payment has not settled or is not the expected one."""
+        """Extend a verdict with checks that the payment settled and matches `expected`."""
         if not verdict.ok or not expected.names:
             return verdict
 
         def settled() -> str:
-            said = verdict.status.name.lower() if verdict.status else "of no payment"
+            said = verdict.status.name.lower() if verdict.status else "not a payment"
             expect(verdict.status is Status.SETTLED, f"the payment did not settle: it is {said}")
             return "the payment has settled"
 
@@ -178,7 +222,7 @@ class Verifier:
         return replace(verdict, checks=checks)
 
     def block(self, block: BlockProof) -> Verdict:
-        """The verdict on a block's header, result and certificate alone."""
+        """Verify a block's header, result and quorum certificate."""
         checks = run([("form", lambda: well_formed(BLOCK_PROOF, block))])
         if checks[-1].ok:
             checks += self._block_proof(block)
@@ -191,9 +235,11 @@ class Verifier:
         signed: Callable[[MemberSet], str],
         name: str = "certificate",
     ) -> Verdict:
-        """The verdict on a statement about `height`, signed by the members that follow from genesis by `epochs`.
+        """Verify a statement about `height` that the validator set reached through `epochs` signed.
 
-        `signed` checks their signatures, returns the sentence for the verdict or raises `Refused`; its check is called `name`."""
+        `signed` checks the signatures, and returns a message or raises `Refused`. Its result is
+        reported as the check `name`.
+        """
         steps: list[Step] = [
             ("members", lambda: self._walk(epochs)),
             (name, lambda: signed(self._members)),
@@ -207,16 +253,17 @@ class Verifier:
     def record(
         self, key: bytes, value: bytes | None, blind: bytes, proof: StateProof, block: BlockProof
     ) -> Verdict:
-        """The verdict on the statement that after this block the record at `key` was `value` (None: did not exist)."""
+        """Verify that the state record at `key` was `value` after `block` (None means absent)."""
 
         def state() -> str:
             expect(
-                value is not None or blind == NO_BLIND, "a record that is not there hides nothing"
+                value is not None or blind == NO_BLIND,
+                "the blinding value must be zero for a record that does not exist",
             )
             leaf = None if value is None else state_leaf(key, value, blind)
             held = verify_state(block.result.state_root, sha256(key).digest(), leaf, proof)
-            expect(held, "the proof does not lead from this record to the state root")
-            what = "holds no such record" if value is None else "holds exactly this record"
+            expect(held, "the proof of this record does not match the state root")
+            what = "contains no such record" if value is None else "contains exactly this record"
             return f"the state after height {block.header.height} {what}"
 
         checks = self.block(block).checks
@@ -242,10 +289,12 @@ class Verifier:
             consumed=why not in UNAUTHORISED if status else None,
         )
 
-    # The block: this network's header, one link, a quorum over it or over a later one.
+    # Block checks: the header belongs to this network, and a quorum signed this block or a later
+    # one.
 
     def _block_proof(self, block: BlockProof) -> tuple[Check, ...]:
-        if block is not self._block:  # frozen, and held here, so the same object is the same proof
+        # the proof is immutable and referenced here, so identity implies equality
+        if block is not self._block:
             self._block_checks = run(
                 [
                     ("members", lambda: self._walk(block.epochs)),
@@ -268,14 +317,19 @@ class Verifier:
         return f"the block is height {header.height} of network {self.chain}, lane {header.lane}"
 
     def _walk(self, epochs: tuple[EpochStep, ...]) -> str:
-        """Follow the changes of members from the genesis document to the last step. A quorum of each epoch certifies the next one."""
+        """Verify the chain of validator set changes from genesis. Each epoch's quorum certifies the
+        next.
+        """
         if epochs == self._epochs:
             return f"the members of epoch {self._members.epoch} follow from genesis"
         self._epochs, self._members, closed = None, self._first, 0
         for step in epochs:
             header, epoch = step.header, self._members.epoch
             self._header(header)
-            expect(header.height > closed, f"epoch {epoch} closes before it begins")
+            expect(
+                header.height > closed,
+                f"the last block of epoch {epoch} is not after the end of the previous epoch",
+            )
             closed = header.height
             expect(
                 step.result.next_epoch == members_digest(step.members)
@@ -314,7 +368,9 @@ class Verifier:
         return self._signed(block.certificate, header)
 
     def _signed(self, certificate: Certificate, header: Header) -> str:
-        """Check that a quorum of `_members` signed to commit this header's epoch, height and parent."""
+        """Check that a quorum of `_members` signed COMMIT for this header's epoch, height and
+        parent.
+        """
         expect(certificate.commits, "the certificate does not commit, it only prepares")
         expect(certificate.epoch == header.epoch, "the certificate is of another epoch")
         expect(certificate.height == header.height, "the certificate is of another height")
@@ -328,7 +384,8 @@ class Verifier:
         need = f"{self._members.quorum} of {len(self._members)}"
         return f"members {signers} signed to commit height {header.height}; {need} are needed"
 
-    # The receipt: the payer's own bytes, in the block's order, with the outcome the quorum signed.
+    # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
+    # certified its outcome.
 
     def _transaction(self, receipt: Receipt) -> tuple[Check, ...]:
         raw, outcome, header = receipt.transaction, receipt.outcome, receipt.block.header
@@ -350,7 +407,11 @@ class Verifier:
         )
 
     def _later(self, receipt: Receipt) -> tuple[Check, ...]:
-        """Check a receipt whose kind of transaction came with a later release: all but its fields and signatures, which the members judged."""
+        """Check a receipt whose transaction type is from a later release.
+
+        Its fields and signatures cannot be checked here, and are left to the validators that signed
+        the block.
+        """
         raw, outcome = receipt.transaction, receipt.outcome
 
         def envelope() -> str:
@@ -380,7 +441,7 @@ class Verifier:
         expect(transaction.lane == self.genesis.lane, "the transaction is for another lane")
         fault = field_fault(transaction)
         expect(fault is None, fault or "")
-        if waited:  # an earlier block ordered it, within its deadline
+        if waited:  # an earlier block ordered it before its deadline
             return "the transaction's bytes are canonical and for this network"
         ahead = transaction.valid_until_ms - header.time_ms
         expect(ahead >= 0, "the transaction was ordered after its deadline")
@@ -396,7 +457,9 @@ class Verifier:
 
 
 def _places(receipt: Receipt) -> tuple[Step, Step]:
-    """Where the block ordered the transaction, and where its outcome stands."""
+    """Return the steps that check the inclusion of the transaction and of its outcome in the
+    block.
+    """
     outcome, root = receipt.outcome, receipt.block.result.receipts_root
 
     def executed() -> str:
@@ -423,7 +486,9 @@ def _signatures(transaction: Transaction, digest: bytes) -> str:
 
 
 def _ordered(leaf: bytes, receipt: Receipt, waited: bool) -> str:
-    """Check that the block ordered the bytes, or, of a payment that waited, that it does not claim to."""
+    """Check that the block includes the transaction or, for a resolved held payment, has no path to
+    it.
+    """
     if waited:
         expect(not receipt.transaction_path, "the payment waited, so this block did not order it")
         return "an earlier block ordered these bytes, which the outcome names"

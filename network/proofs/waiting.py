@@ -1,7 +1,8 @@
-"""What a ledger's state holds of payments that wait, and of what services say about payments.
+"""The state records for held payments and attestations.
 
-The payer's bank stands in the keys of its cases, so its officers find their own only. Decided here: the bytes. Not here: who decides
-(`governed.AppointmentRecord` names them), what a decision does (`contracts.waiting`).
+A held payment's key starts with the payer's bank, so a bank's reviewers find only their own cases.
+Reviewers are listed in
+`tallystick.network.proofs.governed.AppointmentRecord`, and their decisions are applied in `tallystick.contracts.waiting`.
 """
 
 from typing import Annotated, Final, Literal
@@ -18,28 +19,37 @@ ATTESTED: Final = b"attested/"
 
 
 class LetGo(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The first of two who let a payment go: the account that sent the decision, and the keys that signed it."""
+    """The first approval of a payment under dual approval: the reviewer's account and signing
+    keys.
+    """
 
     account: Bytes20
     keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
 
 
 class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `waiting/` ‖ u32 of the payer's bank ‖ digest: a payment that waits. It is gone once the payment has ended."""
+    """The state record of a held payment, which is deleted when the payment is resolved.
+
+    Its key is `waiting/` ‖ payer's bank (u32) ‖ digest.
+    """
 
     format: Literal[1]
     status: Annotated[int, Meta(ge=4, le=5)]
     reason: Annotated[int, Meta(ge=100, lt=65536)]
-    """Number of the `RejectReason` for which it waits."""
+    """The `RejectReason` number that explains the hold."""
     held_minor: Amount
-    """Set aside from the payer's balance."""
+    """The amount reserved from the payer's balance."""
     payment: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
-    """Its bytes, signatures included."""
+    """The encoded payment, including its signatures."""
     let_go: Annotated[tuple[LetGo, ...], Meta(max_length=1)] = ()
 
 
 class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `attested/` ‖ the service's account ‖ the payment's digest: what the service says of it. It is gone some time after `until_ms`."""
+    """The state record of a service's attestation about a payment, deleted some time after
+    `until_ms`.
+
+    Its key is `attested/` ‖ service's account ‖ payment digest.
+    """
 
     format: Literal[1]
     subject: Annotated[int, Meta(ge=1, lt=2**16)]
@@ -53,10 +63,12 @@ ATTESTED_RECORD: Final = Codec(AttestedRecord, bytes_max=128)
 
 
 def waiting_key(participant: int, digest: bytes) -> bytes:
-    """Return the key of a payment that waits. `participant`: the payer's bank."""
+    """Return the state key of a held payment. `participant` is the payer's bank."""
     return WAITING + participant.to_bytes(4, "big") + digest
 
 
 def attested_key(service: bytes, digest: bytes) -> bytes:
-    """Return the key of what a service says. `service`: its account; `digest`: the payment's."""
+    """Return the state key of an attestation, given the service's account and the payment's
+    digest.
+    """
     return ATTESTED + service + digest

@@ -1,9 +1,12 @@
-"""Windows of deadlines: what every ordered transaction leaves behind, and how a closed window commits to all of it.
+"""The formats of expiry windows, which record every ordered transaction by its deadline.
 
-An entry is account 20 ‖ id 32 ‖ digest 32 ‖ flag 1 ‖ body id 32. While a window is open its record counts them and chains
-them block by block; once no block may order into it any more, they become the leaves of one RFC 6962 tree, ascending. The
-record `windows` holds the mark below which every window is closed: a window below it without a record never had an entry.
-Decided here: the bytes. Not here: who closes when (`contracts.consumption`), what a proof shows (`absence`).
+An entry is account (20 bytes) ‖ id (32) ‖ digest (32) ‖ flag (1) ‖ body id (32). An open window's
+record has an entry count and a running hash. Once no block can add to the window, its sorted
+entries become the leaves of an RFC 6962 tree. The `windows` record marks the time before which all
+windows are closed; a closed window without a record had no entries.
+
+`tallystick.contracts.consumption` closes windows, and `tallystick.network.proofs.absence` builds
+non-inclusion proofs on them.
 """
 
 from typing import Annotated, Final
@@ -15,56 +18,64 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 
 WINDOWS_KEY: Final = b"windows"
-"""Key of the one record `WindowsMark`."""
+"""The state key of the single `WindowsMark` record."""
 
 ENTRY_BYTES: Final = 117
 NAME_BYTES: Final = 84
-"""account ‖ id ‖ digest: the beginning of an entry, and what an absence is about."""
+"""The length of an entry's prefix, account ‖ id ‖ digest, which a non-inclusion proof refers to."""
 
 BYTES_ONLY: Final = b"\x00"
-"""The account's keys did not sign these bytes, so anybody may have sent them: they say nothing about the digest."""
+"""The entry flag for a copy that the account's keys did not sign. It says nothing about the
+digest.
+"""
 TOOK_ID: Final = b"\x01"
-"""Authorised, and the first under its (account, id)."""
+"""The entry flag for an authorized transaction that was the first to use its (account, id)."""
 ID_TAKEN: Final = b"\x02"
-"""Authorised, but another digest had taken the (account, id): rejected, and a receipt says so."""
+"""The entry flag for an authorized transaction that was rejected because its id was already
+used.
+"""
 WAITS: Final = b"\x03"
-"""As `TOOK_ID`; a payment that waits, until this window closes at the latest."""
+"""Like `TOOK_ID`, for a held payment. The hold ends at the latest when this window closes."""
 ATTESTS: Final = b"\x04"
-"""As `TOOK_ID`; what it says of a payment stands in the state until this window closes."""
+"""Like `TOOK_ID`, for an attestation. It stays in the state until this window closes."""
 AUTHORISED: Final = TOOK_ID
-"""The smallest flag of an entry that is the digest's own."""
+"""The lowest flag value of an authorized transaction."""
 
 _RUNNING = Tag(b"tallystick/window")
 
 
 def window_key(start_ms: int) -> bytes:
-    """Key of the window of deadlines that begins at `start_ms`, a multiple of the genesis `window_ms`."""
+    """Return the state key of the expiry window that starts at `start_ms`, a multiple of
+    `window_ms`.
+    """
     return b"window/" + start_ms.to_bytes(8, "big")
 
 
 def window_start(time_ms: int, window_ms: int) -> int:
-    """Where the window begins that holds this moment: a deadline's own, or a block time's."""
+    """Return the start of the expiry window that contains `time_ms`."""
     return time_ms - time_ms % window_ms
 
 
 def next_running(running: bytes, entries: bytes) -> bytes:
-    """The running hash of an open window after one block's entries (joined, in the block's order)."""
+    """Extend an open window's running hash with one block's concatenated entries."""
     return _RUNNING.hash(running + entries)
 
 
 class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What was consumed so far in a window that is not closed yet."""
+    """The state record of an expiry window that is not closed yet."""
 
     count: U64
     blocks: U64
-    """In how many blocks: the number of its next row on a node's disk."""
+    """The number of blocks that added entries, which is also the next row number in a node's
+    storage.
+    """
     running: Hash
 
 
 class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """All of a window, for ever: a field less than an open one, so that no running hash can be shown as a root.
+    """The permanent state record of a closed expiry window. Empty windows have no record.
 
-    A window that nothing was consumed in has no record.
+    It has one field fewer than `OpenWindow`, so a running hash cannot be passed off as a root.
     """
 
     count: Annotated[int, Meta(ge=1, le=2**63 - 1)]
@@ -72,19 +83,24 @@ class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class WindowsMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `windows`: how far windows are closed, and how far the oldest of the rest is hashed. All starts in ms."""
+    """The `windows` record, which tracks the progress of closing expiry windows.
+
+    Windows are identified by their start time in milliseconds.
+    """
 
     format: Annotated[int, Meta(ge=1, le=1)]
     oldest_ms: U64
-    """Of the oldest window that is not closed yet."""
+    """The oldest window that is not closed yet."""
     current_ms: U64
-    """Of the window that the last block's time lies in: nothing may be ordered into an older one any more."""
+    """The window that contains the last block's time. Older windows can no longer receive
+    entries.
+    """
     newest_ms: U64
-    """Of the newest window that anything was consumed in; 0: none."""
+    """The newest window that has any entries, or 0 if there is none."""
     hashed: U64
-    """Leaves of the oldest window in `peaks`."""
+    """The number of the oldest window's entries that have been hashed into `peaks`."""
     peaks: Annotated[bytes, Meta(max_length=63 * 32)]
-    """Complete subtrees over those, largest first, 32 bytes each."""
+    """The 32-byte roots of the complete subtrees over those entries, largest first."""
 
 
 OPEN_WINDOW = Codec(OpenWindow, bytes_max=64)
@@ -95,5 +111,5 @@ _TWO_FIELDS: Final = b"\x92"
 
 
 def window_record(value: bytes) -> OpenWindow | ClosedWindow:
-    """A window's record, open or closed, or `Refused`."""
+    """Decode the record of an open or closed expiry window, or raise `Refused`."""
     return (CLOSED_WINDOW if value.startswith(_TWO_FIELDS) else OPEN_WINDOW).decode(value)

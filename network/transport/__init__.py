@@ -1,4 +1,7 @@
-"""Sockets between nodes: `tls` (identity is a pinned key), `links` (who is connected to whom), `wire_link` (one connection).
+"""Network connections between nodes, over WebSockets and mutual TLS.
 
-The rules are pure and one floor below: `network.session`, `network.budgets`, `network.outbox`.
+`tallystick.network.transport.tls` pins peers' keys, `tallystick.network.transport.links` manages
+the set of connections, and `tallystick.network.transport.wire_link` runs a single connection. The
+protocol logic has no I/O and is in `tallystick.network.session`, `tallystick.network.budgets` and
+`tallystick.network.outbox`.
 """

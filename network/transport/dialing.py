@@ -1,6 +1,7 @@
-"""One connection to another node, from its address to an open WebSocket, and why there is none.
+"""Opens a WebSocket connection to a peer, and explains connection failures.
 
-Not here: whom we dial and when (`links`), what the two say then (`wire_link`).
+`tallystick.network.transport.links` decides when to connect, and
+`tallystick.network.transport.wire_link` runs the open connection.
 """
 
 import asyncio
@@ -23,11 +24,11 @@ from tallystick.network.wire import bounds
 
 PATH = "/peer"
 DIAL_SECONDS_MAX = 3.0
-"""TCP, TLS and the WebSocket's upgrade together; 7 ms between healthy nodes."""
+"""The timeout for TCP, TLS and the WebSocket upgrade together. Healthy nodes take about 7 ms."""
 
 
 async def connect(session: ClientSession, host: str, port: int) -> ClientWebSocketResponse[bool]:
-    """An open WebSocket to whoever answers there. Raises `ClientError`, `OSError` or `TimeoutError`."""
+    """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
     async with asyncio.timeout(DIAL_SECONDS_MAX):
         return await session.ws_connect(
             f"wss://{_bracketed(host)}:{port}{PATH}",
@@ -39,19 +40,25 @@ async def connect(session: ClientSession, host: str, port: int) -> ClientWebSock
 
 
 def why_not(error: Exception) -> str:
-    """Why `connect` failed, as a sentence for the operator."""
+    """Return an explanation for the operator of why `connect` failed."""
     why = f"{type(error).__name__}: {error}"
     if isinstance(error, WSServerHandshakeError):
         if error.status == web.HTTPForbidden.status_code:
-            return "it refuses our key: is it a member's, or in the peer's list?"
+            return (
+                "the peer rejected this node's key; check that the key belongs to a validator or "
+                "is in the peer's list of peers"
+            )
         if error.status == web.HTTPGone.status_code:
-            return "it refuses our key: it is not a member's any more"
+            return "the peer rejected this node's key because it is no longer in the validator set"
     if isinstance(error, ClientSSLError):
-        return f"it shows another certificate than the one we have of it ({why})"
+        return f"the peer's certificate does not match the configured one ({why})"
     if isinstance(error, ServerDisconnectedError | ClientOSError) and not isinstance(
         error, ClientConnectorError
     ):
-        return f"it breaks off: has it the certificate that we use now? ({why})"
+        return (
+            "the peer closed the connection; check that it has this node's current certificate "
+            f"({why})"
+        )
     return why
 
 

@@ -1,8 +1,12 @@
-"""Keeps one connection for each pair of members: the lower id dials, the higher listens; observers dial and are never dialled.
+"""Maintains one connection between each pair of nodes.
 
-Decided here: which connection counts (the newest of an authenticated peer), and when to dial again. `PeerUp` and `PeerDown`
-come in turn for each peer, `PeerUp` after both hellos. Frames for a peer that is not connected are dropped and counted: the
-core asks again when it is up. Not here: how a connection is opened (`dialing`) and what goes through it (`wire_link`).
+Between validators, the lower id dials and the higher id listens. Observers dial and are never
+dialled. If an authenticated peer connects twice, the newer connection wins. `PeerUp` and `PeerDown`
+alternate for each peer, and `PeerUp` follows the hello exchange. Frames for a disconnected peer are
+dropped and counted; the core repeats its requests after reconnection.
+
+`tallystick.network.transport.dialing` opens connections, and
+`tallystick.network.transport.wire_link` runs them.
 """
 
 import asyncio
@@ -50,44 +54,49 @@ from tallystick.network.wire.faults import OperationalError, present
 from tallystick.network.wire.ids import NodeId
 
 ADMISSION_SECONDS = 1.0
-"""A peer that is no longer a member is disconnected within this time."""
+"""How often connected peers are checked. A removed validator is disconnected within this time."""
 
 KNOCK_SECONDS = 3
-"""Interval at which a node that nobody has connected to asks its peers why (`_knock`)."""
+"""How often a node that has never been connected probes its peers for the reason (`_knock`)."""
 
 HANDSHAKE_SECONDS_MAX = DIAL_SECONDS_MAX
-"""A dialling peer gives up by then. Without this bound a silent stranger would hold a file descriptor for asyncio's minute."""
+"""The TLS handshake timeout for incoming connections, equal to the dial timeout.
+
+Without it, an idle client would hold a file descriptor for asyncio's default of one minute.
+"""
 
 _log = structlog.get_logger("links")
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another node: who it is, and where, if we dial it."""
+    """A peer node's identity and, if this node dials it, its address."""
 
     node: NodeId
     name: str
     tls_key_hash: bytes
-    """32 bytes; from genesis for members, from the configuration for observers."""
+    """The 32-byte pinned key hash, from genesis for validators and from the configuration for
+    observers.
+    """
     certificate_pem: str
     host: str = ""
     port: int = 0
     fault: str = ""
-    """Why `certificate_pem` is empty; such a peer is not connected."""
+    """The reason why `certificate_pem` is empty, if it is. Such a peer is never connected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """Where the other members reach us."""
+    """The address on which this node accepts peer connections."""
 
     host: str
     port: int
-    """0: the operating system chooses; `Links.port` says which."""
+    """The TCP port. If 0, the operating system chooses one, which is available as `Links.port`."""
 
 
 @dataclass(slots=True)
 class LinkCounters:
-    """What went wrong since the start."""
+    """Counts of dials, refused connections and dropped frames since startup."""
 
     dials: int = 0
     refused: int = 0
@@ -96,7 +105,9 @@ class LinkCounters:
 
 
 class Links:
-    """`node.runtime.driver.Network` over aiohttp WebSockets and mutual TLS 1.3."""
+    """Implements `tallystick.node.runtime.driver.Network` over aiohttp WebSockets and mutual TLS
+    1.3.
+    """
 
     def __init__(
         self,
@@ -108,8 +119,11 @@ class Links:
         clock: Callable[[], int],
         jitter: Random,
     ) -> None:
-        """`listen` None: an observer. `OperationalError` when our own key and certificate cannot be used. A peer whose certificate does
-        not hold its pinned key is not connected, and `faults` says why."""
+        """Configure the peer connections. Pass `listen=None` for an observer.
+
+        Raises `OperationalError` if this node's key and certificate are unusable. A peer whose
+        certificate does not match its pinned key is not connected, and is listed in `faults`.
+        """
         self._hello = hello
         self._listen = listen
         self._clock = clock
@@ -118,13 +132,16 @@ class Links:
         self._by_key: dict[bytes, NodeId] = {}
         self._others: tuple[NodeId, ...] = ()
         self.faults: dict[NodeId, str] = {}
-        """Peers that cannot be connected as they are configured, and what is wrong."""
+        """The configuration error of each peer that cannot be connected."""
         self._dialing = dialing_context(identity, ())
         self._listening = listening_context(identity, ()) if listen is not None else None
         self._told: dict[NodeId, str] = {}
-        """Why a peer is not connected, as the log has said it: once, and not with each try."""
+        """The last logged connection error of each peer, so that retries do not repeat it."""
         self.put_out_by: set[NodeId] = set()
-        """Peers that have told this node, since it began, that its key is not a member's any more; empty once anybody has let it in."""
+        """The peers that reported that this node was removed from the validator set.
+
+        The set is cleared as soon as any peer accepts a connection.
+        """
         self._was_up = False
         self._budgets: dict[NodeId, PeerBudget] = {}
         self._links: dict[NodeId, Link] = {}
@@ -139,19 +156,24 @@ class Links:
         self.counters = LinkCounters()
         self._admits: Callable[[NodeId, bytes], bool] = lambda node, tls_key_hash: True
 
-    # Life ---------------------------------------------------------------------------------------
+    # Lifecycle
 
     def attach(self, sink: PeerSink) -> None:
-        """Set the receiver of frames and events; once, before `start`."""
+        """Set the receiver of frames and peer events. Call this once, before `start`."""
         self._sink = sink
 
     def admit_by(self, rule: Callable[[NodeId, bytes], bool]) -> None:
-        """(node, TLS key hash) → may it be connected now? Asked at every connection and every second; without a rule every
-        configured peer may."""
+        """Set the predicate that decides whether a (node id, TLS key hash) pair may be connected.
+
+        It is evaluated for each new connection and then every second. By default, every configured
+        peer is allowed.
+        """
         self._admits = rule
 
     async def start(self) -> None:
-        """Listen, and dial whom we dial. Returns at once; `PeerUp` tells who is there."""
+        """Start listening and dialling. Returns immediately; connections are reported with
+        `PeerUp`.
+        """
         if self._listen is not None and self._listening is not None:
             self.port = await self._begin_to_listen(self._listen, self._listening)
         self._session = ClientSession(
@@ -163,7 +185,10 @@ class Links:
         self._looking = in_background(self._put_out(), "put-out")
 
     def _know(self, peers: Sequence[Peer]) -> None:
-        """Replace the known peers. TLS goes on trusting old certificates, but only keys pinned for the present peers are let in."""
+        """Replace the set of known peers.
+
+        TLS still trusts the old certificates, but only the current peers' pinned keys are accepted.
+        """
         self.faults = {peer.node: why for peer in peers if (why := pin_fault(peer)) is not None}
         sound = [peer for peer in peers if peer.node not in self.faults]
         known = {peer.certificate_pem for peer in self._peers.values()}
@@ -180,9 +205,13 @@ class Links:
             self._tell(node, "not connected", why)
 
     def take_over(self, peers: Sequence[Peer], identity: Identity) -> None:
-        """Change to these peers, and to our certificate as it is now, while running. Links to unchanged peers stay up.
-        `OperationalError`, with nothing changed, if our key and certificate cannot be used."""
-        dialing_context(identity, ())  # a context that refuses a key has lost the one before
+        """Reload the peer list and this node's certificate while running.
+
+        Connections to unchanged peers stay open. If this node's key and certificate are unusable,
+        raises `OperationalError` and changes nothing.
+        """
+        # test first: a failed load also discards the context's previous key
+        dialing_context(identity, ())
         for context in (self._dialing, self._listening):
             if context is not None:
                 context.load_cert_chain(identity.certificate, identity.key)
@@ -196,7 +225,7 @@ class Links:
             self._dial_all()
 
     def _dial_all(self) -> None:
-        """Begin to dial new peers, and stop dialling those that are gone."""
+        """Start dial tasks for new peers and cancel those of removed peers."""
         wanted = {
             peer.node
             for peer in self._peers.values()
@@ -208,7 +237,9 @@ class Links:
             self._dialers[node] = in_background(self._dial_for_ever(node), f"dial-{node}")
 
     async def _put_out(self) -> None:
-        """Disconnect peers that are no longer admitted, and find out whether our own key is no longer a member's."""
+        """Periodically disconnect peers that are no longer allowed, and check if this node was
+        removed.
+        """
         for second in count(1):
             await asyncio.sleep(ADMISSION_SECONDS)
             if not self._was_up and second % KNOCK_SECONDS == 0:
@@ -218,10 +249,10 @@ class Links:
             for node, link in list(self._links.items()):
                 peer = self._peers.get(node)
                 if peer is None or not self._admits(node, peer.tls_key_hash):
-                    link.end("no longer a member")
+                    link.end("no longer in the validator set")
 
     async def stop(self) -> None:
-        """Close everything; the sink hears nothing after this begins."""
+        """Close all connections and the listener. The sink receives no further events."""
         self._sink = None
         for link in self._links.values():
             link.end("the node is stopping")
@@ -236,10 +267,10 @@ class Links:
         if self._session is not None:
             await self._session.close()
 
-    # The driver's side --------------------------------------------------------------------------
+    # Interface for the driver
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
-        """Queue a frame for a peer, or for every other member."""
+        """Queue a frame for one peer, or for all other validators if `to` is None."""
         for peer in (to,) if to is not None else self._others:
             link = self._links.get(peer)
             if link is None:
@@ -248,28 +279,28 @@ class Links:
                 link.send(frame, promise)
 
     def blame(self, peer: NodeId) -> None:
-        """The core could not make sense of what this peer sent."""
+        """Count a protocol violation against a peer whose frame the core rejected."""
         link = self._links.get(peer)
         if link is not None:
-            link.blame("the core refused its frame")
+            link.blame("the replica rejected the frame as invalid")
 
     @property
     def peers_up(self) -> tuple[NodeId, ...]:
-        """Connected peers, observers among them."""
+        """The ids of the connected peers, including observers."""
         return tuple(sorted(self._links))
 
     def garbage_by_peer(self) -> dict[str, float]:
-        """Pieces of garbage since the start, by node id."""
+        """Return the number of invalid messages received from each peer since startup."""
         return {str(node): budget.garbage_total for node, budget in self._budgets.items()}
 
     def outbox_bytes_by_peer(self) -> dict[str, float]:
-        """Bytes that wait for each connected peer."""
+        """Return the number of bytes queued for each connected peer."""
         return {str(node): link.outbox.size for node, link in self._links.items()}
 
-    # Dialling -----------------------------------------------------------------------------------
+    # Dialling
 
     async def _dial_for_ever(self, node: NodeId) -> None:
-        """Dial a peer again and again, each time at the address that is configured then."""
+        """Keep a peer connected, redialling its currently configured address with backoff."""
         attempt = 0
         while True:
             try:
@@ -278,17 +309,19 @@ class Links:
                 ):
                     attempt = 0
             except Exception as error:  # noqa: BLE001  # one broken dial must not be the last
-                _log.error("a dial broke inside", peer=node, exc_info=error)
+                _log.error("unexpected error while dialling a peer", peer=node, exc_info=error)
             await asyncio.sleep(back_off_ms(attempt, self._jitter.random()) / 1_000)
             attempt += 1
 
     async def _dial(self, peer: Peer) -> bool:
-        """Dial, and return when the connection has ended. True if it was up at all."""
+        """Dial a peer and run the connection until it ends. Return whether it was established."""
         session = self._session
         if session is None:
             return False
         if not self._admits(peer.node, peer.tls_key_hash):
-            self._tell(peer.node, "not connected", "the pinned key is not that of a present member")
+            self._tell(
+                peer.node, "not connected", "the pinned key does not belong to a current validator"
+            )
             return False
         self.counters.dials += 1
         try:
@@ -300,14 +333,18 @@ class Links:
         if shown != peer.tls_key_hash:
             self.counters.refused += 1
             self._tell(
-                peer.node, "not connected", f"another node answers at {peer.host}:{peer.port}"
+                peer.node,
+                "not connected",
+                f"a different node is listening at {peer.host}:{peer.port}",
             )
-            await shut(socket, "you are not whom we dialled")
+            await shut(socket, "your key does not match the node that was dialled")
             return False
         return await self._run(socket, peer.node)
 
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
-        """An open WebSocket to whoever answers there. A peer that says that our key is no member's is remembered."""
+        """Open a WebSocket to a peer, and record it if the peer reports that this node was
+        removed.
+        """
         try:
             return await connect(session, peer.host, peer.port)
         except WSServerHandshakeError as error:
@@ -316,23 +353,26 @@ class Links:
             raise
 
     async def _knock(self, peer: Peer) -> None:
-        """Dial a peer that should dial us but has not. It always refuses; its status tells whether our key is still a member's."""
+        """Probe a peer that should have dialled this node but has not.
+
+        The peer always refuses, and its HTTP status shows whether this node is still a validator.
+        """
         if self._session is None:
             return
         try:
             socket = await self._connect(self._session, peer)
         except (ClientError, OSError, TimeoutError):
             return
-        await shut(socket, "you dial us")
+        await shut(socket, "this was only a probe; your node must dial this one")
 
-    # Listening ----------------------------------------------------------------------------------
+    # Listening
 
     async def _begin_to_listen(self, listen: Listen, context: ssl.SSLContext) -> int:
         app = web.Application()
         app.router.add_get(PATH, self._accept)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
         await self._runner.setup()
-        requests = present(self._runner.server, "a runner that is set up has its server")
+        requests = present(self._runner.server, "the aiohttp runner has no server after setup")
         try:
             self._server = await begin_to_listen(
                 requests, listen.host, listen.port, context, HANDSHAKE_SECONDS_MAX
@@ -350,13 +390,13 @@ class Links:
         node = self._by_key.get(shown) if shown is not None else None
         if node is not None and not self._admits(node, self._peers[node].tls_key_hash):
             self.counters.refused += 1
-            self._tell(node, "peer refused", "its key is not a member's any more")
-            raise web.HTTPGone(text="this key is not a member's any more")
+            self._tell(node, "peer refused", "its key is no longer in the validator set")
+            raise web.HTTPGone(text="this key is no longer in the validator set")
         if node is None or dials(self._hello.node, node):
             self.counters.refused += 1
-            raise web.HTTPForbidden(text="this key may not dial us")
+            raise web.HTTPForbidden(text="this key is not allowed to connect to this node")
         if self._budgets[node].banished(self._clock()):
-            raise web.HTTPTooManyRequests(text="too much garbage; come back later")
+            raise web.HTTPTooManyRequests(text="too many invalid messages; try again later")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
             heartbeat=HEARTBEAT_SECONDS,
@@ -367,10 +407,12 @@ class Links:
         await self._run(socket, node)
         return socket
 
-    # One connection -----------------------------------------------------------------------------
+    # Running a connection
 
     async def _run(self, socket: Socket, node: NodeId) -> bool:
-        """Exchange hellos, then run the link until it ends. True if it was up at all."""
+        """Exchange hellos and run the connection until it ends. Return whether it was
+        established.
+        """
         try:
             await exchange_hellos(socket, self._hello, node)
         except (HelloRefused, ConnectionError, RuntimeError) as error:
@@ -404,10 +446,10 @@ class Links:
             _log.warning(event, peer=node, why=why)
 
     def _replace(self, node: NodeId, link: Link) -> None:
-        """The newest connection of an authenticated peer counts: an older one is a half-open leftover."""
+        """Register a peer's new connection and close any older one, which must be half-open."""
         older = self._links.pop(node, None)
         if older is not None:
-            older.end("the peer has connected again")
+            older.end("replaced by a newer connection from the peer")
             self._tell_down(node)
         self._links[node] = link
         if self._sink is not None and self._is_awaited(node):
@@ -419,12 +461,16 @@ class Links:
 
     @staticmethod
     def _is_awaited(node: NodeId) -> bool:
-        """Whether the core is told of this peer coming and going: not of observers, for which nobody waits."""
+        """Return whether the core receives this peer's up and down events. It does not for
+        observers.
+        """
         return role_of(node) is Role.MEMBER
 
 
 def pin_fault(peer: Peer) -> str | None:
-    """What is wrong with a peer's configured certificate, so that no connection is possible; None if it is good."""
+    """Return an error message if a peer's certificate is unusable or has the wrong key, else
+    None.
+    """
     if peer.fault:
         return peer.fault
     try:
@@ -434,7 +480,7 @@ def pin_fault(peer: Peer) -> str | None:
         return f"the certificate of peer {peer.node} ({peer.name}) cannot be read: {error}"
     if shown != peer.tls_key_hash:
         return (
-            f"the certificate of peer {peer.node} ({peer.name}) holds key {shown.hex()[:16]}, "
-            f"pinned is {peer.tls_key_hash.hex()[:16]}"
+            f"the certificate of peer {peer.node} ({peer.name}) has key {shown.hex()[:16]}, "
+            f"but the pinned key is {peer.tls_key_hash.hex()[:16]}"
         )
     return None

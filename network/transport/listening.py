@@ -1,4 +1,4 @@
-"""Where a server listens. `::` is every address of this machine, of both families, whatever the loop or the system would make of it."""
+"""Opens TLS server sockets. The host `::` always means all IPv4 and IPv6 addresses."""
 
 import asyncio
 import socket
@@ -13,7 +13,11 @@ async def listen(
     context: SSLContext,
     handshake_seconds_max: float,
 ) -> asyncio.Server:
-    """A TLS server on the running loop. Port 0: the system chooses one. `OSError` when the address cannot be had."""
+    """Start a TLS server on the running event loop.
+
+    If `port` is 0, the operating system chooses one. Raises `OSError` if the address cannot be
+    bound.
+    """
     loop = asyncio.get_running_loop()
     if host != "::":
         return await loop.create_server(

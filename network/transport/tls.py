@@ -1,9 +1,11 @@
-"""TLS 1.3 between nodes. Identity is a key: each node has one, with a self-signed certificate, and pins its peers' keys.
+"""Mutual TLS 1.3 between nodes, with self-signed certificates and pinned keys.
 
-Python's `ssl` has no hook to judge a certificate, so OpenSSL is told to trust exactly the peers' certificates (no authority,
-no chain, no dates), and after the handshake the key that was shown is looked up among the pins. Renewing a certificate for
-the same key therefore needs the new file at the peers, but no new genesis. No session is ever resumed: a pin that is removed
-must not live on in a ticket.
+A node is identified by its key. Python's `ssl` module has no verification callback, so OpenSSL is
+configured to trust exactly the peers' certificates, without a CA, chain or date check. After the
+handshake, the presented key is looked up among the pins. Renewing a certificate for the same key
+therefore requires distributing the new file, but not changing the genesis document.
+
+Session resumption is disabled, so that a session ticket cannot outlive a removed pin.
 """
 
 import ipaddress
@@ -31,15 +33,15 @@ from tallystick.network.durable import sync_folder
 from tallystick.network.wire.faults import OperationalError
 
 VALID_DAYS = 3_650
-"""Ten years; between pinned peers the dates are not even looked at."""
+"""The validity of generated certificates: ten years. Pinned peers ignore the dates."""
 
 NO_CHECK_TIME = 0x200000
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python's `ssl` has no name for."""
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python's `ssl` module does not expose."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """This node's own key and certificate, as files."""
+    """The paths of this node's TLS private key and certificate."""
 
     key: Path
     certificate: Path
@@ -51,9 +53,10 @@ def make_identity(
     certificate: Path,
     hosts: Iterable[str] = ("localhost", "127.0.0.1", "::1"),
 ) -> bytes:
-    """Write a new P-256 key (mode 0600) and its self-signed certificate; never over a key. Returns `spki_hash`.
+    """Generate a P-256 key (mode 0600) and a self-signed certificate, and return their `spki_hash`.
 
-    `hosts` are for clients that check names (curl with --cacert); nodes do not.
+    An existing key file is never overwritten. `hosts` are for clients that verify host names, such
+    as curl with --cacert; nodes do not verify them.
     """
     private = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -83,7 +86,9 @@ def make_identity(
     try:
         handle = os.open(key, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise OperationalError(f"{key} exists. A key is never overwritten.") from None
+        raise OperationalError(
+            f"{key} already exists; refusing to overwrite a private key."
+        ) from None
     with os.fdopen(handle, "wb") as file:
         file.write(pem)
         file.flush()
@@ -94,35 +99,43 @@ def make_identity(
 
 
 def certificates_alone(pem: bytes) -> bytes:
-    """Return the certificates of a PEM file without whatever else stands there: many servers keep the private key in the same file.
-    `ValueError` if there is none."""
+    """Return only the certificates of a PEM file, which may also contain a private key.
+
+    Raises `ValueError` if the file contains no certificate.
+    """
     found = x509.load_pem_x509_certificates(pem)
     return b"".join(each.public_bytes(Encoding.PEM) for each in found)
 
 
 def spki_hash(certificate: bytes) -> bytes:
-    """32 bytes: SHA-256 of the SubjectPublicKeyInfo of a certificate in DER or PEM. `ValueError` if it is neither."""
-    if certificate.lstrip(BOM_UTF8 + b" \r\n\t").startswith(b"-----"):  # as editors save it
+    """Return the SHA-256 of the SubjectPublicKeyInfo of a DER or PEM certificate.
+
+    Raises `ValueError` if the certificate cannot be parsed.
+    """
+    # editors may add a BOM or whitespace
+    if certificate.lstrip(BOM_UTF8 + b" \r\n\t").startswith(b"-----"):
         return _spki_hash(x509.load_pem_x509_certificate(certificate))
     return _spki_hash(x509.load_der_x509_certificate(certificate))
 
 
 def listening_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
-    """For the node that accepts: TLS 1.3, a client certificate from the list or no connection."""
+    """Return a TLS 1.3 server context that requires one of the trusted client certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
     return _between_pinned_peers(context, identity, trusted_pem)
 
 
 def dialing_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
-    """For the node that dials: the same, with its own certificate shown."""
+    """Return a TLS 1.3 client context that presents this node's certificate and trusts only
+    peers.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     return _between_pinned_peers(context, identity, trusted_pem)
 
 
 def presented_key(connection: object) -> bytes | None:
-    """The `spki_hash` of the certificate that the peer of a finished handshake holds the key of; None without one.
+    """Return the `spki_hash` of the peer's certificate after a handshake, or None if there is none.
 
     `connection` is the transport's "ssl_object".
     """
@@ -148,7 +161,10 @@ def _between_pinned_peers(
 
 
 def trust(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
-    """From the next handshake on these certificates are believed, too. `OperationalError` if one cannot be read."""
+    """Add certificates to a context's trust store for future handshakes.
+
+    Raises `OperationalError` if a certificate cannot be parsed.
+    """
     listed = "\n".join(certificates_pem)
     if listed:
         try:

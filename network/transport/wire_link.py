@@ -1,8 +1,9 @@
-"""One open connection to one peer: hello, then a reader that hands frames straight on, and one writer.
+"""A single open connection to a peer: the hello exchange, one reader and one writer.
 
-Decided here: when a connection ends. No task and no queue per frame: the writer sleeps until frames wait and sends all of one
-loop turn as one message; the reader calls the sink for each frame. Not here: who dials (`links`), the rules (`session`,
-`budgets`, `outbox`).
+This module decides when a connection is closed. There is no task or queue per frame: the writer
+sends all frames from one event loop iteration as one message, and the reader calls the sink
+directly. `tallystick.network.transport.links` manages connections. The protocol logic is in
+`tallystick.network.session`, `tallystick.network.budgets` and `tallystick.network.outbox`.
 """
 
 import asyncio
@@ -30,10 +31,10 @@ from tallystick.network.wire.frames import Channel, pack_many, payload_bytes_max
 from tallystick.network.wire.ids import NodeId
 
 READING_TURN_MS = 5
-"""A reader with a full buffer lets others run after this long, so that one talkative peer does not hold the loop."""
+"""How long a busy reader runs before yielding, so that one peer cannot block the event loop."""
 
 CLOSE_SECONDS_MAX = 1.0
-"""Time for a refusal to reach the peer before the socket goes."""
+"""How long to wait for a refusal to reach the peer before the socket is closed."""
 
 Socket = ClientWebSocketResponse[bool] | web.WebSocketResponse
 _CHANNEL_OF = tuple(Channel)
@@ -41,7 +42,9 @@ _log = structlog.get_logger("link")
 
 
 class PeerSink(Protocol):
-    """Receives frames and events of peers (the driver). Called on the loop's thread, never after `stop`."""
+    """The receiver of peer frames and events. Called on the event loop thread, never after
+    `stop`.
+    """
 
     def on_peer_up(self, peer: NodeId) -> None: ...
 
@@ -51,11 +54,11 @@ class PeerSink(Protocol):
 
 
 class HelloRefused(Exception):
-    """The two nodes may not talk; the sentence says why."""
+    """Raised when the hello exchange with a peer fails. The message gives the reason."""
 
 
 class Link:
-    """A connection whose peer is authenticated by TLS and has said hello."""
+    """A connection to a peer that has completed TLS authentication and the hello exchange."""
 
     def __init__(
         self,
@@ -76,30 +79,32 @@ class Link:
         self._over: str | None = None
 
     def send(self, frame: bytes, promise: bool) -> None:
-        """Queue a frame. When what must not be lost does not fit, the connection ends."""
+        """Queue a frame. Closes the connection if a frame that must not be dropped does not fit."""
         self.outbox.put(frame, promise)
         if self.outbox.overrun:
-            self.end("it reads too slowly: promises no longer fit its outbox")
+            self.end("the peer reads too slowly and its outgoing queue is full")
         self._wake.set()
 
     def end(self, why: str) -> None:
-        """Close the connection from the next turn on; nothing more is heard from it."""
+        """Schedule the connection to close, and stop delivering its frames."""
         if self._over is None:
             self._over = why
             self._wake.set()
 
     async def live(self) -> str:
-        """Read and write until the connection ends; returns why."""
+        """Run the reader and writer until the connection ends, and return the reason."""
         writer = asyncio.create_task(self._write(), name=f"writer-{self.peer}")
         reader = asyncio.create_task(self._read(), name=f"reader-{self.peer}")
         try:
             done, _ = await asyncio.wait((writer, reader), return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 if (error := task.exception()) is not None:
-                    _log.error("a link broke inside", peer=self.peer, exc_info=error)
+                    _log.error(
+                        "unexpected error on a peer connection", peer=self.peer, exc_info=error
+                    )
             return self._over or "the connection was closed"
         finally:
-            self._over = self._over or "we are stopping"
+            self._over = self._over or "the node is stopping"
             for task in (writer, reader):
                 task.cancel()
             await asyncio.gather(writer, reader, return_exceptions=True)
@@ -115,7 +120,7 @@ class Link:
                     await wake.wait()
                     wake.clear()
         except (ConnectionError, RuntimeError) as error:
-            # aiohttp says RuntimeError when the socket is closing.
+            # aiohttp raises RuntimeError when the socket is closing.
             self.end(f"cannot write: {error}")
 
     async def _read(self) -> None:
@@ -124,13 +129,14 @@ class Link:
         while self._over is None:
             try:
                 message = await receive()
-            except ConnectionError as error:  # it answers a ping of a peer that has gone
+            # raised when replying to a ping from a peer that has disconnected
+            except ConnectionError as error:
                 self.end(f"cannot read: {error}")
                 return
             if message.type is WSMsgType.BINARY:
                 wait_ms = self._hear(message.data)
             elif message.type is WSMsgType.TEXT:
-                wait_ms = self._garbage("text where frames belong")
+                wait_ms = self._garbage("received a text message instead of binary frames")
             else:
                 self.end(_closing(message.type, self._socket))
                 return
@@ -140,7 +146,9 @@ class Link:
                 turn_ends_ms = self._clock() + READING_TURN_MS
 
     def _hear(self, message: bytes) -> int:
-        """Hand the frames of one message on; milliseconds to wait before the next."""
+        """Deliver a message's frames to the sink, and return the milliseconds to wait before the
+        next.
+        """
         try:
             frames = unpack_many(message)
         except Refused as refused:
@@ -160,13 +168,16 @@ class Link:
         return wait_ms
 
     def _fault(self, frame: bytes) -> str | None:
-        """Why this frame is not for the core; a refusal ends the connection in the peer's own words."""
+        """Return the reason why a frame must not be delivered to the core, or None.
+
+        If the frame is a refusal from the peer, the connection is closed with the peer's message.
+        """
         number = frame[0]
         if number >= len(_CHANNEL_OF):
             return f"channel {number} does not exist"
         channel = _CHANNEL_OF[number]
         if len(frame) - 1 > payload_bytes_max(channel):
-            return f"{len(frame)} bytes on channel {channel.name}"
+            return f"a frame of {len(frame)} bytes exceeds the limit of channel {channel.name}"
         if channel in self._channels:
             return None
         if channel is Channel.SESSION:
@@ -175,30 +186,33 @@ class Link:
             except Refused as refused:
                 return str(refused)
             if isinstance(said, Refusal):
-                self.end(f"the peer says: {said.sentence}")
-            return "a hello after the hello"
-        return f"channel {channel.name} is not for a node of its role"
+                self.end(f"the peer refused the connection: {said.sentence}")
+            return "received a second hello"
+        return f"channel {channel.name} is not allowed for this peer's role"
 
     def _garbage(self, what: str) -> int:
-        """Count it; the connection ends when it is too much."""
+        """Count an invalid message, and close the connection if the peer has sent too many."""
         _log.warning("garbage", peer=self.peer, what=what)
         if self._budget.garbage(self._clock()):
-            self.end("too much garbage")
+            self.end("too many invalid messages")
         return 0
 
     def blame(self, what: str) -> None:
-        """The core found that a frame of this peer was garbage."""
+        """Count a frame that the core rejected as an invalid message from this peer."""
         self._garbage(what)
 
 
 async def exchange_hellos(socket: Socket, mine: Hello, authenticated: NodeId) -> None:
-    """Say hello and hear one. `HelloRefused` when the two may not talk, told to the peer as well."""
+    """Send this node's hello and validate the peer's.
+
+    Raises `HelloRefused` if the nodes are incompatible, after sending the reason to the peer.
+    """
     await socket.send_bytes(pack_many((hello_frame(mine),)))
     try:
         async with asyncio.timeout(HELLO_SECONDS_MAX):
             message = await socket.receive()
     except TimeoutError:
-        raise HelloRefused(f"no hello within {HELLO_SECONDS_MAX:g} s") from None
+        raise HelloRefused(f"no hello received within {HELLO_SECONDS_MAX:g} s") from None
     if message.type is not WSMsgType.BINARY:
         raise HelloRefused(_closing(message.type, socket))
     why = _heard(message.data, mine, authenticated)
@@ -211,16 +225,16 @@ def _heard(message: bytes, mine: Hello, authenticated: NodeId) -> str | None:
     try:
         said = session_message(unpack_many(message)[0])
     except Refused as refused:
-        return f"your hello cannot be read: {refused}"
+        return f"cannot decode the hello: {refused}"
     if isinstance(said, Refusal):
-        return f"the peer says: {said.sentence}"
+        return f"the peer refused the connection: {said.sentence}"
     if said is None:
-        return "you spoke before you said hello"
+        return "received another frame before the hello"
     return objection(mine, said, authenticated)
 
 
 async def shut(socket: Socket, why: str) -> None:
-    """Close with the reason, without waiting long for the peer."""
+    """Close a WebSocket with a reason, waiting only briefly for the peer."""
     await _best_effort(socket.close(code=1000, message=why.encode()[:120]))
 
 
@@ -229,10 +243,10 @@ async def _best_effort(sending: Awaitable[object]) -> None:
         async with asyncio.timeout(CLOSE_SECONDS_MAX):
             await sending
     except (TimeoutError, ConnectionError, RuntimeError) as error:
-        _log.debug("could not say so", error=str(error))
+        _log.debug("could not notify the peer", error=str(error))
 
 
 def _closing(kind: WSMsgType, socket: Socket) -> str:
     if kind is WSMsgType.ERROR:
-        return f"the connection broke: {socket.exception()}"
+        return f"the connection failed: {socket.exception()}"
     return f"the peer closed the connection (code {socket.close_code})"

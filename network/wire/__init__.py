@@ -1,5 +1,6 @@
-"""Types and encodings of all that is signed, hashed or sent. Pure data and pure functions, which every other package may import.
+"""Types and encodings for everything that is signed, hashed or sent between processes.
 
-Read in this order: `ids`, `bounds`, `reasons`, `faults`, `codec`, `digest`, `keys`, `transactions`, `eip712`, `readable`,
-`genesis`, `blocks`, `signing`, `frames`, `money`. The bytes are in `docs/formats.md`, the reasons in `DESIGN.md`.
+The package contains only data and pure functions, and any other package may import it.
+`docs/formats.md` specifies the byte formats, and `DESIGN.md` gives the rationale and a reading
+order.
 """

@@ -1,7 +1,8 @@
-/* What is hashed thousands of times a second: the digests of transfers and payments, and the leaves and levels of Merkle trees.
+/* Batch hashing for hot paths: payment digests, and the leaves and levels of Merkle trees.
 
-   An accelerator in the sense of PEP 399: `eip712`, `merkle` and `transactions.codec` do the same in Python where it was not compiled, and
-   tests hold both to the same results. Keccak is written out here, for eight messages side by side, since transfers come in hundreds and their signed form has one length. */
+   This is a PEP 399 accelerator. Python fallbacks are used if it is not compiled, and tests
+   check that both give the same results. Keccak is implemented here for eight messages in
+   parallel, because payments arrive in hundreds and their signed form has a fixed length. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -11,12 +12,12 @@
 #include "_sha256.h"
 
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
-#error "words are read as they lie in memory; without this file, Python does the work"
+#error "this extension requires a little-endian machine; the Python fallback is used instead"
 #endif
 
-/* -- Keccak-256 of LANES messages (https://keccak.team/keccak_specs_summary.html) ------------------------------------------------------ */
+/* -- Keccak-256 of LANES messages (https://keccak.team/keccak_specs_summary.html) -- */
 
-/* Not for AVX-512: it lowers the clock of everything else that the node does, and costs a tenth of its throughput. */
+/* AVX-512 is not used: it lowers the clock speed and costs the node a tenth of its throughput. */
 #if defined(__x86_64__) && defined(__GNUC__) && defined(__linux__)
 #define FOR_EACH_MACHINE __attribute__((target_clones("avx2", "default")))
 #else
@@ -35,7 +36,7 @@ static const uint64_t ROUND_CONSTANTS[24] = {
 
 #define ROTATED(word, bits) (((word) << (bits)) | ((word) >> (64 - (bits))))
 
-/* One row of a round's result: `from` are the words that rho and pi bring there, already turned. */
+/* Compute one row of a round. `from` holds the rotated words that rho and pi move to this row. */
 #define ROW(at, a, b, c, d, e)                                                                                                          \
     do {                                                                                                                                \
         lanes r0 = a, r1 = b, r2 = c, r3 = d, r4 = e;                                                                                   \
@@ -46,7 +47,7 @@ static const uint64_t ROUND_CONSTANTS[24] = {
         next[at + 4] = r4 ^ (~r0 & r1);                                                                                                 \
     } while (0)
 
-/* Absorb one block of RATE bytes of each message. */
+/* Absorb one block of RATE bytes from each message. */
 FOR_EACH_MACHINE static void absorb(lanes *state, const uint8_t *first_block, size_t message_bytes)
 {
     lanes s[25], next[25], c[5], d[5];
@@ -80,7 +81,7 @@ FOR_EACH_MACHINE static void absorb(lanes *state, const uint8_t *first_block, si
         state[word] = s[word];
 }
 
-/* Messages of `blocks` blocks each, padded already, one behind the other; their hashes go to `hashes`. */
+/* Hash consecutive padded messages of `blocks` blocks each, and write the results to `hashes`. */
 static void keccak(const uint8_t *messages, int blocks, uint8_t hashes[LANES][HASH])
 {
     lanes state[25];
@@ -94,7 +95,7 @@ static void keccak(const uint8_t *messages, int blocks, uint8_t hashes[LANES][HA
         }
 }
 
-/* -- a transfer's canonical bytes → the words that are signed ----------------------------------------------------------------------- */
+/* -- Decoding a canonical transfer into EIP-712 words -- */
 
 typedef struct {
     const uint8_t *at, *end;
@@ -105,7 +106,8 @@ static int is_next(reader *bytes, uint8_t byte)
     return bytes->at < bytes->end && *bytes->at++ == byte;
 }
 
-/* An integer in its shortest form, as a word of 32 bytes; `word` NULL: it is not signed. */
+/* Read a minimally encoded integer into a 32-byte word. Pass NULL for a field that is not
+   signed. */
 static int read_integer(reader *bytes, uint8_t *word)
 {
     if (bytes->at >= bytes->end)
@@ -129,7 +131,7 @@ static int read_integer(reader *bytes, uint8_t *word)
     return 1;
 }
 
-/* A byte string of this length, to the right of a word. */
+/* Read a byte string of the given length, right-aligned in a word. */
 static int read_bytes(reader *bytes, int size, uint8_t *word)
 {
     if (bytes->end - bytes->at < 2 + size || bytes->at[0] != 0xc4 || bytes->at[1] != size)
@@ -162,35 +164,36 @@ static int read_witnesses(reader *bytes)
     return bytes->at == bytes->end;
 }
 
-/* The words of `Transfer(…)` and of `Payment(…)` in EIP-712's order: the type's hash, then its fields. */
+/* The EIP-712 words of `Transfer` and `Payment`: the type hash, then the fields. */
 enum { TYPE, LANE, ACCOUNT, ID, VALID_UNTIL, PAYLOAD_ROOT, CREDITOR, ASSET, AMOUNT, SETTLE_BY, TRANSFER_WORDS };
 enum { PRIORITY = SETTLE_BY, REQUEST, PAYMENT_WORDS };
 enum { SIGNED_BLOCKS = 3, SIGNED_BYTES = SIGNED_BLOCKS * RATE };
 
-/* Whether these are the canonical bytes of a transfer, or else of a payment, as far as their form goes. All words but TYPE and ASSET are written. */
+/* Return whether the bytes have the canonical form of a transfer (or of a payment, if `pays`).
+   Writes all words except TYPE and ASSET. */
 static int read_transfer(const uint8_t *raw, Py_ssize_t size, int pays, uint8_t (*words)[32], const char **asset, int *asset_size)
 {
     reader bytes = {raw, raw + size};
     memset(words[LANE], 0, ((pays ? PAYMENT_WORDS : TRANSFER_WORDS) - LANE) * 32);
-    return is_next(&bytes, pays ? 0x9d : 0x9c) && is_next(&bytes, pays ? 9 : 3) && read_integer(&bytes, NULL) /* chain: the domain has it */
+    return is_next(&bytes, pays ? 0x9d : 0x9c) && is_next(&bytes, pays ? 9 : 3) && read_integer(&bytes, NULL) /* chain is part of the domain */
            && read_integer(&bytes, words[LANE]) && read_bytes(&bytes, 20, words[ACCOUNT]) && read_bytes(&bytes, 32, words[ID])
            && read_integer(&bytes, words[VALID_UNTIL]) && read_bytes(&bytes, 32, words[PAYLOAD_ROOT])
            && read_bytes(&bytes, 20, words[CREDITOR]) && read_text(&bytes, asset, asset_size) && read_integer(&bytes, words[AMOUNT])
            && read_integer(&bytes, words[SETTLE_BY]) && (!pays || read_bytes(&bytes, 32, words[REQUEST])) && read_witnesses(&bytes);
 }
 
-/* -- what Python calls ------------------------------------------------------------------------------------------------------------- */
+/* -- Python interface -- */
 
 enum { PREFIX = 2 + HASH, ASSET_BYTES_MAX = 31 };
 
-/* hash_of(text), 32 bytes; 0 with an exception set. */
+/* Call hash_of(text) for a 32-byte hash. Returns 0 with an exception set on failure. */
 static int hash_text(PyObject *hash_of, const char *text, int size, uint8_t *hash)
 {
     PyObject *string = PyUnicode_DecodeUTF8(text, size, NULL);
     PyObject *found = string ? PyObject_CallOneArg(hash_of, string) : NULL;
     Py_XDECREF(string);
     if (found && !(PyBytes_Check(found) && PyBytes_GET_SIZE(found) == HASH)) {
-        PyErr_SetString(PyExc_ValueError, "a text's hash is not 32 bytes");
+        PyErr_SetString(PyExc_ValueError, "the hash of a string must be 32 bytes");
         Py_CLEAR(found);
     }
     if (found)
@@ -199,7 +202,8 @@ static int hash_text(PyObject *hash_of, const char *text, int size, uint8_t *has
     return found != NULL;
 }
 
-/* Sign the messages that are full: hash, prefix, hash again; each digest goes to its place in `digests`. */
+/* Compute the digests of the filled messages (hash, add the prefix, hash again), and store each
+   at its index in `digests`. */
 static int digest_all(const uint8_t *messages, uint8_t *outer, const Py_ssize_t *places, int count, PyObject *digests)
 {
     uint8_t hashes[LANES][HASH];
@@ -223,7 +227,7 @@ static PyObject *digests_of(PyObject *args, int pays)
     if (!PyArg_ParseTuple(args, "O!y#y#O", &PyList_Type, &raws, &type_hash, &type_size, &prefix, &prefix_size, &hash_of))
         return NULL;
     if (type_size != HASH || prefix_size != PREFIX)
-        return PyErr_Format(PyExc_ValueError, "wants a type hash of %d bytes and a prefix of %d", HASH, PREFIX);
+        return PyErr_Format(PyExc_ValueError, "expected a type hash of %d bytes and a prefix of %d", HASH, PREFIX);
 
     uint8_t messages[LANES * SIGNED_BYTES] = {0}, outer[LANES * RATE] = {0};
     for (int lane = 0; lane < LANES; lane++) {
@@ -243,7 +247,7 @@ static PyObject *digests_of(PyObject *args, int pays)
     for (Py_ssize_t at = 0; digests && at < count; at++) {
         PyObject *raw = PyList_GetItem(raws, at);
         if (!raw || !PyBytes_Check(raw)) {
-            PyErr_SetString(PyExc_TypeError, "wants a list of bytes");
+            PyErr_SetString(PyExc_TypeError, "expected a list of bytes");
             Py_CLEAR(digests);
             break;
         }
@@ -296,12 +300,12 @@ enum { TOGETHER = 256 };
 static PyObject *leaf_hashes(PyObject *module, PyObject *leaves)
 {
     static const uint8_t tag = 0x00;
-    PyObject *items = PySequence_Fast(leaves, "wants a sequence of bytes");
+    PyObject *items = PySequence_Fast(leaves, "expected a sequence of bytes");
     if (!items)
         return NULL;
     Py_ssize_t count = PySequence_Fast_GET_SIZE(items);
     PyObject *hashes = PyList_New(count);
-    if (hashes && PySequence_Fast_GET_SIZE(items) != count) { /* making a list may wake the collector, and with it anybody's code */
+    if (hashes && PySequence_Fast_GET_SIZE(items) != count) { /* allocating can trigger the GC, which can run arbitrary code */
         PyErr_SetString(PyExc_RuntimeError, "the leaves changed while they were hashed");
         Py_CLEAR(hashes);
     }
@@ -311,7 +315,7 @@ static PyObject *leaf_hashes(PyObject *module, PyObject *leaves)
         PyObject *leaf = PySequence_Fast_GET_ITEM(items, at), *hash = PyBytes_FromStringAndSize(NULL, HASH);
         if (!hash || !PyBytes_Check(leaf)) {
             if (hash)
-                PyErr_SetString(PyExc_TypeError, "wants a sequence of bytes");
+                PyErr_SetString(PyExc_TypeError, "expected a sequence of bytes");
             Py_XDECREF(hash);
             Py_CLEAR(hashes);
             break;
@@ -328,7 +332,7 @@ static PyObject *leaf_hashes(PyObject *module, PyObject *leaves)
     return hashes;
 }
 
-/* Whose hashing would keep the other threads for longer than a turn of the interpreter: they go on meanwhile. */
+/* Release the GIL for inputs that would otherwise block other threads for too long. */
 enum { LONG_LEVEL = 1 << 18 };
 
 static PyObject *level_above(PyObject *module, PyObject *level)

@@ -1,8 +1,10 @@
-/* SHA-256 of many messages at once.
+/* Batch SHA-256.
 
-   One message is hashed by OpenSSL's libcrypto, declared here so that nobody needs its headers. These calls are in every release since 0.9.8;
-   the newer ones look an algorithm up by its name each time, which costs more than the hash. Processors with instructions for SHA-256 do many
-   messages best that way, too. Where there are none, but vectors of eight words, eight messages side by side take half of the time. */
+   Single messages are hashed by OpenSSL's libcrypto, which is declared here so that its headers
+   are not needed. These functions exist in every release since 0.9.8; the newer API looks up the
+   algorithm by name on each call, which costs more than the hash. libcrypto is also the fastest
+   choice for batches on processors with SHA instructions. On others that have eight-word
+   vectors, hashing eight messages in parallel takes half the time. */
 
 #include <stddef.h>
 #include <stdint.h>
@@ -20,7 +22,7 @@ int SHA256_Final(uint8_t *hash, SHA256_CTX *context);
 enum { SHA256_PARTS_MAX = 5 };
 
 typedef struct {
-    uint8_t *hash; /* where its 32 bytes go */
+    uint8_t *hash; /* destination of the 32-byte hash */
     int parts;
     struct {
         const void *data;
@@ -57,7 +59,7 @@ static const uint32_t SHA256_ROUNDS[64] = {
 
 #define SHA256_TURNED(words, bits) ((words) >> (bits) | (words) << (32 - (bits)))
 
-/* One round (FIPS 180-4, 6.2.2): the names of the words move on, not the words. */
+/* One round (FIPS 180-4, 6.2.2). The variable names rotate instead of the values. */
 #define SHA256_ROUND(a, b, c, d, e, f, g, h, at)                                                                                           \
     do {                                                                                                                                   \
         sha256_words first = h + (SHA256_TURNED(e, 6) ^ SHA256_TURNED(e, 11) ^ SHA256_TURNED(e, 25)) + (g ^ (e & (f ^ g))) +                \
@@ -66,7 +68,8 @@ static const uint32_t SHA256_ROUNDS[64] = {
         h = first + (SHA256_TURNED(a, 2) ^ SHA256_TURNED(a, 13) ^ SHA256_TURNED(a, 22)) + ((a & b) | (c & (a | b)));                       \
     } while (0)
 
-/* The next block of each lane. Not for AVX-512: even on vectors of this size it takes a third less time, and everything else a fifth more. */
+/* Process the next block of each lane. AVX-512 is not used: even at this vector size, it makes
+   hashing a third faster but everything else a fifth slower. */
 __attribute__((target("avx2"))) static void sha256_blocks(sha256_words *state, const uint8_t *const *blocks)
 {
     sha256_words w[16];
@@ -98,7 +101,7 @@ __attribute__((target("avx2"))) static void sha256_blocks(sha256_words *state, c
     state[0] += a, state[1] += b, state[2] += c, state[3] += d, state[4] += e, state[5] += f, state[6] += g, state[7] += h;
 }
 
-/* Whether this processor has vectors of eight words, and no instructions for SHA-256. */
+/* Return whether the processor has eight-word vectors but no SHA-256 instructions. */
 static int sha256_has_lanes(void)
 {
     static int has = -1;
@@ -108,7 +111,7 @@ static int sha256_has_lanes(void)
     return has;
 }
 
-/* The message with its padding; the number of its blocks, or 0 if there is no room for them. */
+/* Copy and pad a message. Returns its number of blocks, or 0 if it does not fit. */
 static size_t sha256_padded(const sha256_message *message, uint8_t *to)
 {
     size_t size = 0;
@@ -128,7 +131,8 @@ static size_t sha256_padded(const sha256_message *message, uint8_t *to)
     return blocks;
 }
 
-/* A lane that has hashed its message goes on with the next one, so messages may be of any lengths. */
+/* Each lane starts the next message when it finishes one, so messages can have different
+   lengths. */
 static void sha256_side_by_side(const sha256_message *next, const sha256_message *end)
 {
     static const uint8_t nothing[SHA256_BLOCK];
@@ -185,7 +189,7 @@ static void sha256_side_by_side(const sha256_message *next, const sha256_message
 
 #endif
 
-/* No hash may go where another message is read from. */
+/* No output hash may overlap the input of another message. */
 static void sha256_all(const sha256_message *messages, size_t count)
 {
     if (count > 2 && sha256_has_lanes())

@@ -1,7 +1,8 @@
-"""A block's header and result, and the link: the digest of both, which members vote on.
+"""Block headers, execution results, and the block hash (`Link`) that validators vote on.
 
-`link` is order and outcome in one digest. Parent fields, the leaves of the history and all votes hold links. The header names no
-view: a block that is proposed again in a later view keeps its bytes, its time and its link.
+The block hash covers both the header and the execution result. It is used for parent references,
+history tree leaves and votes. The header contains no view number, so a block that is proposed again
+in a later view keeps its bytes, timestamp and hash.
 """
 
 from typing import Annotated
@@ -17,11 +18,13 @@ U64 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 VERSION = 1
 NO_CHANGE = bytes(32)
-"""`next_epoch` of a block that does not change the member set."""
+"""The value of `next_epoch` for a block that does not change the validator set."""
 
 
 class Header(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What is ordered: position, time and the root over the ordered transactions."""
+    """A block header: the block's position, its timestamp and the Merkle root of its
+    transactions.
+    """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
     chain: Annotated[int, Meta(ge=1, lt=2**52)]
@@ -30,16 +33,16 @@ class Header(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     height: U64
     parent_link: Hash
     history_root: Hash
-    """RFC 6962 root over the links 0 … height-1."""
+    """The RFC 6962 root over the block hashes at heights 0 to height - 1."""
     time_ms: U64
     proposer: Annotated[int, Meta(ge=0, lt=2**16)]
-    """The first proposer; stays when the block is proposed again by another."""
+    """The original proposer. It does not change if another validator proposes the block again."""
     tx_root: Hash
-    """RFC 6962 root whose leaves are the raw transactions (leaf hash = body id)."""
+    """The RFC 6962 root over the raw transactions. Each leaf hash is a body id."""
 
 
 class Result(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What follows from executing the block on its parent's state."""
+    """The result of executing a block on its parent state."""
 
     state_root: Hash
     receipts_root: Hash
@@ -56,15 +59,20 @@ _GENESIS_LINK = Tag(b"tallystick/genesis-link")
 
 
 def block_hash(header: Header) -> bytes:
-    """32 bytes: the digest of the header, so of the order without the outcome. Each block hash has exactly one link."""
+    """Return the 32-byte hash of the header alone, without the execution result.
+
+    Execution is deterministic, so each header hash corresponds to exactly one `Link`.
+    """
     return _BLOCK.hash(HEADER.encode(header))
 
 
 def link_of(header: Header, result: Result) -> Link:
-    """The digest that members vote on."""
+    """Return the block hash that validators vote on, which covers the header and the result."""
     return Link(_LINK.hash(block_hash(header) + _RESULT.hash(RESULT.encode(result))))
 
 
 def genesis_link(genesis_hash: bytes, state_root: bytes) -> Link:
-    """The link of height 0, which has no header: the genesis document and the first state."""
+    """Return the block hash of height 0, computed from the genesis hash and the initial state
+    root.
+    """
     return Link(_GENESIS_LINK.hash(genesis_hash + state_root))

@@ -1,9 +1,12 @@
-"""BLS12-381 signatures for checkpoints: keys in G1 (48 bytes), signatures in G2 (96 bytes), any number of signers in one signature.
+"""BLS12-381 aggregate signatures for checkpoints.
 
-draft-irtf-cfrg-bls-signature, minimal-pubkey-size, the proof-of-possession ciphersuite; curve arithmetic by arkworks.
-Decided here: which bytes are a key or a signature. A point has one encoding: what does not encode back to itself is refused, and so
-are the identity and points outside the subgroup. Aggregation is over one message, which is safe only for keys whose holder proved
-possession: whoever admits a key calls `verify_possession` first. Not here: who signs, what is signed (`signing`), secrets at rest.
+Implements draft-irtf-cfrg-bls-signature with the minimal-pubkey-size, proof-of-possession
+ciphersuite: keys are in G1 (48 bytes) and signatures in G2 (96 bytes). The curve arithmetic comes
+from arkworks. Non-canonical encodings, the identity and points outside the subgroup are rejected.
+
+Aggregating signatures over one message is safe only for keys with a proof of possession, so call
+`verify_possession` before accepting a key. The signed messages are defined in
+`tallystick.network.wire.signing`. Key storage is left to the caller.
 """
 
 from collections.abc import Sequence
@@ -29,14 +32,17 @@ _G2_IDENTITY: Final = G2Point.identity()
 
 @lru_cache(maxsize=bounds.PARSED_KEYS_MAX)
 def _key(key48: bytes) -> G1Point | None:
-    """The parsed key, None if the bytes are not one. Remembered: the subgroup check costs as much as a few additions of points."""
+    """Parse a public key, or return None if it is invalid. Cached to avoid repeating the subgroup
+    check.
+    """
     if len(key48) != KEY_BYTES:
         return None
     try:
         point = G1Point.from_compressed_bytes(key48)
     except ValueError:
         return None
-    # arkworks takes any bytes with the infinity bit for the identity, so equality of bytes is what refuses them.
+    # arkworks decodes any bytes with the infinity bit as the identity, so compare the re-encoded
+    # bytes as well.
     if point == _G1_IDENTITY or point.to_compressed_bytes() != key48:
         return None
     return point
@@ -55,21 +61,23 @@ def _signature(signature96: bytes) -> G2Point | None:
 
 
 def check_key(key48: bytes) -> bool:
-    """Whether the bytes are the one encoding of a point of G1's subgroup that is not the identity."""
+    """Return whether the bytes canonically encode a non-identity point in the G1 subgroup."""
     return _key(key48) is not None
 
 
 def check_signature(signature96: bytes) -> bool:
-    """Whether the bytes are the one encoding of a point of G2's subgroup that is not the identity."""
+    """Return whether the bytes canonically encode a non-identity point in the G2 subgroup."""
     return _signature(signature96) is not None
 
 
 def core_aggregate_verify(
     keys: Sequence[bytes], messages: Sequence[bytes], signature96: bytes, dst: bytes
 ) -> bool:
-    """CoreAggregateVerify (section 2.9): key i signed message i, all in one signature. Never raises on bytes.
+    """Verify an aggregate signature in which key i signed message i (CoreAggregateVerify, section
+    2.9).
 
-    The caller makes sure that messages are distinct or possession of every key is proven, as in the draft.
+    Returns False for malformed input. As in the draft, the caller must ensure that the messages are
+    distinct or that every key has a proof of possession.
     """
     point = _signature(signature96)
     if point is None or not keys or len(keys) != len(messages):
@@ -85,17 +93,22 @@ def core_aggregate_verify(
 
 
 def verify(key48: bytes, message: bytes, signature96: bytes) -> bool:
-    """Whether one signature by one key is genuine."""
+    """Return whether `signature96` is a valid BLS signature of `message` by `key48`."""
     return core_aggregate_verify((key48,), (message,), signature96, SIGNATURE_DST)
 
 
 def verify_possession(key48: bytes, proof96: bytes) -> bool:
-    """PopVerify (section 3.3.3): the holder of the key's secret signed the key itself, under a tag of its own."""
+    """Verify a proof of possession: a domain-separated signature of the key itself (PopVerify,
+    3.3.3).
+    """
     return core_aggregate_verify((key48,), (key48,), proof96, POSSESSION_DST)
 
 
 def aggregate(signatures: Sequence[bytes]) -> bytes | None:
-    """One signature of 96 bytes for all of them; None if one is not a signature, there are none, or they cancel out."""
+    """Combine BLS signatures into one 96-byte aggregate signature.
+
+    Returns None if the list is empty, a signature is malformed, or the signatures cancel out.
+    """
     points = [_signature(each) for each in signatures]
     total = _G2_IDENTITY
     for point in points:
@@ -106,9 +119,10 @@ def aggregate(signatures: Sequence[bytes]) -> bytes | None:
 
 
 def verify_aggregate(keys: Sequence[bytes], message: bytes, signature96: bytes) -> bool:
-    """FastAggregateVerify (section 3.3.4): every key signed `message`. Two pairings, however many keys. Never raises on bytes.
+    """Verify that every key signed `message` (FastAggregateVerify, section 3.3.4).
 
-    Each key must be there once, with possession proven; a `MemberSet` ensures both.
+    Takes two pairings regardless of the number of keys, and returns False for malformed input. The
+    keys must be distinct and have proofs of possession, which a `MemberSet` guarantees.
     """
     point = _signature(signature96)
     total = _G1_IDENTITY
@@ -125,34 +139,42 @@ def verify_aggregate(keys: Sequence[bytes], message: bytes, signature96: bytes) 
 
 
 class SecretKey:
-    """A secret key in memory. Its repr does not show it."""
+    """A BLS secret key held in memory. Its `repr` does not reveal the secret."""
 
     __slots__ = ("_scalar", "public_key")
 
     def __init__(self, secret32: bytes) -> None:
-        """`ValueError` unless the 32 bytes (big-endian) are above zero and below the group's order."""
+        """Load a 32-byte big-endian secret. Raises `ValueError` unless 0 < secret < group order."""
         if len(secret32) != SECRET_BYTES:
-            raise ValueError(f"a BLS secret has {SECRET_BYTES} bytes")
+            raise ValueError(f"BLS secret key must be {SECRET_BYTES} bytes")
         self._scalar = Scalar.from_be_bytes(secret32)
         if self._scalar.is_zero():
-            raise ValueError("a BLS secret is not zero")
+            raise ValueError("BLS secret key must not be zero")
         self.public_key: bytes = (G1Point() * self._scalar).to_compressed_bytes()
-        """48 bytes."""
+        """The 48-byte compressed public key."""
 
     @classmethod
     def from_random(cls, random48: bytes) -> "SecretKey":
-        """A secret from 48 uniform bytes, reduced as KeyGen (section 2.3) does with its own: a bias of 2**-129."""
-        invariant(len(random48) == 48, "a BLS secret is made of 48 bytes", bytes=len(random48))
+        """Derive a secret key from 48 uniformly random bytes.
+
+        The bytes are reduced modulo the group order as in KeyGen (section 2.3), with a bias of
+        2**-129.
+        """
+        invariant(
+            len(random48) == 48,
+            "BLS key generation requires exactly 48 random bytes",
+            bytes=len(random48),
+        )
         return cls(Scalar.from_be_bytes_mod_order(random48).to_be_bytes())
 
     def sign(self, message: bytes, dst: bytes = SIGNATURE_DST) -> bytes:
-        """96 bytes, the same for the same message."""
+        """Return the deterministic 96-byte signature of `message`."""
         return (G2Point.hash_to_curve(message, dst) * self._scalar).to_compressed_bytes()
 
     def prove_possession(self) -> bytes:
-        """96 bytes: PopProve (section 3.3.2)."""
+        """Return the 96-byte proof of possession for this key (PopProve, section 3.3.2)."""
         return self.sign(self.public_key, POSSESSION_DST)
 
     def to_bytes(self) -> bytes:
-        """The 32 bytes, for whoever writes the key file."""
+        """Return the 32-byte secret, for storage in a key file."""
         return self._scalar.to_be_bytes()

@@ -1,149 +1,173 @@
-"""Every bound of the system: name, unit, value, reason. A bound that is part of a format may only grow by a version.
+"""System-wide limits, each with its unit and rationale.
 
-What a network may choose for itself (validity, a block's size and work, time-outs) stands in its genesis document (`genesis.Parameters`);
-the bounds here are what no genesis may exceed.
+A limit that is part of a data format can be raised only in a new format version. Settings that each
+network chooses (validity period, block size and cost, timeouts) are in
+`tallystick.network.wire.genesis.Parameters` and cannot exceed these limits.
 """
 
 TRANSACTION_BYTES_MAX = 8_192
-"""One encoded transaction. Ten signatures and ten new keys need about 1,600."""
+"""The maximum size of an encoded transaction. Ten signatures and ten new keys need about 1,600
+bytes.
+"""
 
 SIGNATURES_MAX = 10
-"""Signatures on one transaction, and keys on one account: a check costs about 40 µs each."""
+"""The maximum signatures per transaction and keys per account. Each takes about 40 µs to verify."""
 
 WITNESSES_PARSED_MAX = 16
-"""Signatures that are parsed at all, so that one too many gets a reason of its own."""
+"""The maximum signatures that are decoded, so that a few too many get a specific reason code."""
 
 ASSET_CODE_LENGTH_MAX = 12
-"""Characters of an asset's code; an ISO 4217 code has 3."""
+"""The maximum length of an asset code. ISO 4217 codes have 3 characters."""
 
 AMOUNT_MINOR_MAX = 2**63 - 1
-"""One amount, balance or supply, in minor units: it fits a signed 64-bit integer in every language."""
+"""The largest amount, balance or supply, in minor units. It fits a signed 64-bit integer."""
 
 ASSET_EXPONENT_MAX = 6
-"""Decimal places of an asset."""
+"""The maximum number of decimal places of an asset."""
 
 TIME_MS_MAX = 2**53 - 1
-"""Milliseconds since 1970: exact in JSON readers that hold numbers as doubles."""
+"""The largest Unix timestamp in milliseconds. JSON parsers that use doubles read it exactly."""
 
 DECIDERS_MAX = 16
-"""Accounts that a bank names to decide about payments that wait, beside its root account."""
+"""The maximum number of reviewers that a bank can appoint in addition to its root account."""
 
 WAITING_MAX = 1_000
-"""Payments of one account that wait at the same time."""
+"""The maximum number of held payments that one account can have at a time."""
 
 LEGS_MAX = 16
-"""Amounts that one transaction moves, all or none of them."""
+"""The maximum number of amounts (legs) that one transaction moves atomically."""
 
 BLOCK_TRANSACTIONS_MAX = 4_096
-"""Transactions in one block; a proposal of 32-byte ids stays below 132 kB."""
+"""The maximum transactions per block. It keeps a proposal of 32-byte ids below 132 kB."""
 
 BLOCK_OUTCOMES_MAX = 3 * BLOCK_TRANSACTIONS_MAX
-"""Outcomes of one block: of its transactions, of payments that these end, and of those that lapse with the entries of windows that it
-closes, of which there are at most as many as transactions."""
+"""The maximum outcomes per block.
+
+There are three groups, each limited to `BLOCK_TRANSACTIONS_MAX`: the block's transactions, the held
+payments that they resolve, and the held payments that expire as windows close.
+"""
 
 MEMBERS_MAX = 64
-"""Consensus members of one lane. Votes go from all to all."""
+"""The maximum validators per lane. Every validator sends its votes to every other."""
 
 MEMBERS_BFT_MIN = 4
-"""The fewest members that tolerate one that lies (n > 3f)."""
+"""The smallest validator set that tolerates one Byzantine fault (n > 3f)."""
 
 MEMBER_ID_MAX = 999
-"""Ids from 1,000 on are observers'. An id votes for one member once, so this bounds the retired ones, too."""
+"""The highest validator id. Ids from 1,000 belong to observers.
+
+Ids are never reused, so this also limits the number of former validators.
+"""
 
 MEMBERS_CHANGED_MAX = 20
-"""Ids that leave, members that join and spares that are approved in one change: with the longest names and ten signatures it fits a
-transaction of 8 kB."""
+"""The maximum removals, additions and spare ids (each) in one validator set change.
+
+With the longest names and ten signatures, such a change still fits in an 8 kB transaction.
+"""
 
 SPARES_MAX = 256
-"""Spare ids that wait to be used, four for each member."""
+"""The maximum number of unused spare ids: four per validator."""
 
 EPOCHS_PROVEN_MAX = 64
-"""Changes of members that one receipt may walk through from genesis."""
+"""The maximum number of validator set changes that a receipt can prove since genesis."""
 
 LIMITS_CHANGED_MAX = 64
-"""Limits in one change: both rules for the four tiers of eight assets. With the three lists below and ten signatures it fits a
-transaction of 8 kB."""
+"""The maximum AML limits in one change: two rules for four tiers of eight assets.
+
+Together with the three lists below and ten signatures, this fits in an 8 kB transaction.
+"""
 
 TIERS_CHANGED_MAX = 20
-"""Accounts that get another tier in one change."""
+"""The maximum account tier updates in one change."""
 
 ASSETS_ADDED_MAX = 8
-"""New assets in one change, each with its limits."""
+"""The maximum new assets in one change, each with its limits."""
 
 ROLES_CHANGED_MAX = 8
-"""Roles that one change gives away."""
+"""The maximum role assignments in one change."""
 
 SILENCE_MS_MIN = 86_400_000
-"""A day without a sign of life of the governor is the least after which a successor may take over."""
+"""The minimum period of governor inactivity before a successor can take over: one day."""
 
 PARTICIPANTS_MAX = 4_096
-"""Banks in one genesis document."""
+"""The maximum number of banks in a genesis document."""
 
 ASSETS_MAX = 64
-"""Assets on one ledger: an account's record holds a balance for each asset it uses."""
+"""The maximum assets per ledger. An account record holds one balance for each asset it uses."""
 
 BODIES_PER_FRAME_MAX = 512
-"""Transactions in one forwarding frame."""
+"""The maximum transactions in one forwarding frame."""
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
-"""One WebSocket message between nodes: a catch-up answer is the largest."""
+"""The maximum size of a WebSocket message between nodes. Catch-up responses are the largest."""
 
 CONSENSUS_MESSAGE_BYTES_MAX = 512 * 1024
-"""A proposal with its ids, or a new view with every member's certificate."""
+"""The maximum size of a consensus message: a proposal, or a new view with all certificates."""
 
 PIPELINE_MAX = 8
-"""Proposals in flight that a genesis may ask for."""
+"""The maximum number of in-flight proposals that a genesis document can configure."""
 
 CATCH_UP_BLOCKS_MAX = 64
-"""Blocks in one catch-up answer, further bounded by `CATCH_UP_BYTES`."""
+"""The maximum blocks in one catch-up response. `CATCH_UP_BYTES` also applies."""
 
 CATCH_UP_BYTES = 4 * 1024 * 1024
-"""A catch-up answer closes after the block that passes this size."""
+"""The target size of a catch-up response. It ends after the block that exceeds this size."""
 
 STATE_CHUNK_BYTES = 64 * 1024
-"""A chunk of a snapshot's state ends at the first row that reaches this: about 3 ms of the serving node."""
+"""The target size of a snapshot chunk, which takes about 3 ms to serve.
+
+A chunk ends with the first row that reaches this size.
+"""
 
 STATE_ROW_BYTES_MAX = 1024 * 1024
-"""One row of the state: an account has 40,000 bytes at most, the member set less than 256 ids and keys of 100 bytes."""
+"""The maximum size of one state row.
+
+An account needs at most 40,000 bytes, and the validator set fewer than 256 entries of 100 bytes.
+"""
 
 STATE_ROWS_MAX = 16_384
-"""Rows in one chunk: an account's has more than 60 bytes, a window's about 50."""
+"""The maximum rows per snapshot chunk. Account rows exceed 60 bytes; window rows have about 50."""
 
 GENESIS_BYTES_MAX = 4 * 1024 * 1024
-"""The genesis document in its hashed encoding."""
+"""The maximum size of the genesis document in its binary (hashed) encoding."""
 
 GENESIS_FILE_BYTES_MAX = 16 * 1024 * 1024
-"""The genesis file: the same in readable JSON, about three times as long."""
+"""The maximum size of the genesis JSON file, which is about three times the binary size."""
 
 RECEIPT_BYTES_MAX = 3 * 1024 * 1024
-"""One receipt file in its JSON form: 4 kB in epoch 0, and 4 kB (4 members) to 38 kB (64) for each change of members since."""
+"""The maximum size of a JSON receipt file.
+
+A receipt has 4 kB in epoch 0. Each validator set change adds 4 kB (4 validators) to 38 kB (64).
+"""
 
 MERKLE_PATH_MAX = 64
-"""Hashes in one inclusion path."""
+"""The maximum number of hashes in a Merkle inclusion path."""
 
 PARSED_KEYS_MAX = 65_536
-"""Parsed public keys of one kind that a process remembers, about 300 bytes each."""
+"""The cache size for parsed public keys of each type. An entry takes about 300 bytes."""
 
 ASSET_HASHES_MAX = 256
-"""Hashed strings that a digester remembers; forgetting one costs 1 µs."""
+"""The cache size for hashed EIP-712 strings. A miss costs 1 µs."""
 
 AMOUNT_TEXT_LENGTH_MAX = 32
-"""Characters of an amount as people write it; the largest has 20."""
+"""The maximum length of an amount as text. The largest valid amount has 20 characters."""
 
 SESSION_MESSAGE_BYTES_MAX = 4 * 1024
-"""A greeting between nodes."""
+"""The maximum size of a handshake message between nodes."""
 
 BODIES_FRAME_BYTES_MAX = 4 * 1024 * 1024 + 16 * 1024
-"""One forwarding frame: `BODIES_PER_FRAME_MAX` transactions of the largest size, and their lengths."""
+"""The maximum size of a forwarding frame: `BODIES_PER_FRAME_MAX` full transactions with lengths."""
 
 FRAMES_PER_MESSAGE_MAX = 4_096
-"""Frames in one WebSocket message: an outbox that was kept waiting sends the rest in the next one."""
+"""The maximum frames per WebSocket message. Any backlog goes into the next message."""
 
 NOTE_BYTES_MAX = 64 * 1024
-"""A checkpoint as a signed note: 64 members' lines of 200 bytes, and as many witnesses' with long names."""
+"""The maximum size of a signed note: 64 validator lines of 200 bytes and 64 longer witness
+lines.
+"""
 
 NOTE_LINES_MAX = 256
-"""Signatures of one note: 64 members, and witnesses; the format asks verifiers to take at least 16."""
+"""The maximum signatures on a note, for 64 validators plus witnesses. C2SP requires at least 16."""
 
 CHECKPOINT_MESSAGE_BYTES_MAX = 1_024
-"""What a member says of one checkpoint: 250 bytes."""
+"""The maximum size of a validator's checkpoint message, which is normally 250 bytes."""

@@ -1,9 +1,11 @@
-"""The one canonical encoding: msgspec's msgpack arrays, strict and bounded.
+"""The canonical binary encoding: strict, size-limited MessagePack arrays, using msgspec.
 
-A value has exactly one encoding. `decode` refuses bytes that are too long, that do not fit the type, or that are not the
-bytes `encode` would give for the decoded value (non-minimal integers, other widths). No JSON, no maps with free keys, and no
-open types: msgspec follows nesting as deep as Python's recursion limit, which libraries raise (py_ecc to 100,000, where a
-hostile message of brackets overruns the C stack), so a type must say by itself how deep its values are.
+Every value has exactly one encoding. `Codec.decode` rejects input that is too long, does not match
+the type, or differs from the re-encoded value (for example, non-minimal integers).
+
+JSON, maps with arbitrary keys and open-ended types are not used. msgspec follows nesting up to
+Python's recursion limit, and some libraries raise that limit (py_ecc to 100,000) so far that a
+deeply nested message overflows the C stack. Each type must therefore limit its own depth.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,23 +23,23 @@ T = TypeVar("T")
 _encoder = msgspec.msgpack.Encoder()
 
 _NOT_ONE = (msgspec.DecodeError, RecursionError, UnicodeDecodeError)
-"""What msgspec raises for bytes that do not decode to the type."""
+"""The exceptions that msgspec raises for input that does not decode to the type."""
 
 
 class Codec(Generic[T]):
-    """Encoder and strict decoder of one type (or closed union) with a bound in bytes."""
+    """An encoder and strict, size-limited decoder for one type or closed union."""
 
     __slots__ = ("_decode", "bytes_max", "encode")
 
     def __init__(self, type_: type[T] | UnionType, bytes_max: int) -> None:
         if not _is_closed(inspect.type_info(type_), ()):
-            raise TypeError(f"values of {type_} may be nested without end")
+            raise TypeError(f"type {type_} allows unlimited nesting")
         self.bytes_max = bytes_max
         self._decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(type_).decode
         self.encode = _encoder.encode
 
     def decode(self, data: bytes) -> T:
-        """The value, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+        """Decode `data`, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
         if len(data) > self.bytes_max:
             raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=self.bytes_max)
         try:
@@ -49,7 +51,10 @@ class Codec(Generic[T]):
         return value
 
     def decode_own(self, data: bytes) -> T:
-        """As `decode`, without the check that the bytes are canonical: for bytes that `encode` made here, or that a verified root covers."""
+        """Decode trusted bytes without checking that they are canonical.
+
+        Use this only for bytes that were encoded locally or are covered by a verified Merkle root.
+        """
         try:
             return self._decode(data)
         except _NOT_ONE as error:
@@ -57,7 +62,7 @@ class Codec(Generic[T]):
 
 
 def _is_closed(info: Any, above: tuple[Any, ...]) -> bool:
-    """Whether the type bounds the depth of its values: it contains neither `Any` nor itself."""
+    """Return whether the type has a finite depth, that is, contains neither `Any` nor itself."""
     if isinstance(info, inspect.AnyType | inspect.RawType | inspect.CustomType):
         return False
     if any(info is each for each in above):

@@ -1,7 +1,7 @@
-"""SHA-256 with domain tags: a digest made for one purpose never equals a digest made for another.
+"""Domain-separated SHA-256, so that hashes made for different purposes never collide.
 
-`Tag(b"tallystick/x").hash(data)` is SHA-256(len(tag) as one byte ‖ tag ‖ data). Every tag is 11 to 60 bytes long, so the
-first byte is neither 0x00 nor 0x01, which begin the leaves and nodes of RFC 6962 trees.
+`Tag(b"tallystick/x").hash(data)` is SHA-256(len(tag) as one byte ‖ tag ‖ data). Tags have 11 to 60
+bytes, so the first byte is never 0x00 or 0x01, the prefixes of RFC 6962 leaves and nodes.
 """
 
 from hashlib import sha256
@@ -11,18 +11,23 @@ ZERO: Final = bytes(32)
 
 
 class Tag:
-    """A domain tag with its prefix already hashed."""
+    """A domain separation tag for SHA-256, with its prefix hashed in advance."""
 
     __slots__ = ("_begun", "name")
 
     def __init__(self, name: bytes) -> None:
         if not (11 <= len(name) <= 60 and name.startswith(b"tallystick/")):
-            raise ValueError(f"not a domain tag: {name!r}")
+            raise ValueError(
+                f"invalid domain tag {name!r}: it must start with tallystick/ and have 11 to 60 "
+                "bytes"
+            )
         self.name = name
         self._begun = sha256(bytes([len(name)]) + name)
 
     def hash(self, data: bytes) -> bytes:
-        """32 bytes. `data` must be of fixed length or self-delimiting (a canonical encoding)."""
+        """Return the 32-byte tagged hash of `data`, which must be fixed-length or
+        self-delimiting.
+        """
         begun = self._begun.copy()
         begun.update(data)
         return begun.digest()

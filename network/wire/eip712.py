@@ -1,8 +1,11 @@
-"""EIP-712 typed-data digests, compiled once from field lists (https://eips.ethereum.org/EIPS/eip-712).
+"""EIP-712 typed-data digests for transactions (https://eips.ethereum.org/EIPS/eip-712).
 
-Decided here: the signed form of every transaction kind, and how a field list becomes one packed buffer and two Keccak calls.
-Hashes of strings are cached, since a ledger has few asset codes. Values must fit their types, which `decode` has checked.
-Not here: signatures (`keys`), typed data of other applications (use eth-account).
+This module defines the signed fields of every transaction type. Each field list is compiled once
+into a function that packs one buffer and calls Keccak twice. String hashes are cached, because a
+ledger has few asset codes. Values must fit their types, which decoding guarantees.
+
+Signatures are verified in `tallystick.network.wire.keys`. For other applications' typed data, use
+eth-account.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -36,12 +39,14 @@ from tallystick.network.wire.transactions import (
 )
 
 Field: TypeAlias = tuple[str, str]
-"""(EIP-712 type, field name)."""
+"""A struct field as (EIP-712 type, field name)."""
 Types: TypeAlias = Mapping[str, Sequence[Field]]
 Reader: TypeAlias = Callable[..., Callable[[Any], Any]]
-"""`operator.attrgetter` for objects or `operator.itemgetter` for mappings."""
+"""A field accessor factory: `operator.attrgetter` for objects or `operator.itemgetter` for
+mappings.
+"""
 Encoder: TypeAlias = Callable[[Any], bytes]
-"""A value → its 32 bytes in the packed buffer."""
+"""A function that encodes a value as its 32-byte EIP-712 word."""
 
 _COMMON: Final[tuple[Field, ...]] = (
     ("uint16", "lane"),
@@ -120,7 +125,9 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         ("bytes32", "replaces"),
     ),
 }
-"""What is signed of each kind: everything but `chain`, which the domain holds, and the witnesses."""
+"""The signed fields of each transaction type: all but `chain` (in the domain) and the
+signatures.
+"""
 
 BADGE: Final[tuple[Field, ...]] = (
     ("address", "account"),
@@ -128,7 +135,7 @@ BADGE: Final[tuple[Field, ...]] = (
     ("string", "name"),
     ("uint64", "untilMs"),
 )
-"""What a bank signs so that payers see who asks for money: whose account it is."""
+"""The signed fields of a payee credential, in which a bank states who owns an account."""
 
 HUB_CARD: Final[tuple[Field, ...]] = (
     ("uint32", "bank"),
@@ -138,7 +145,7 @@ HUB_CARD: Final[tuple[Field, ...]] = (
     ("bytes32", "sealingKey"),
     ("bytes32", "signingKey"),
 )
-"""What a bank signs so that other banks' hubs know its own: where it answers, and by which keys."""
+"""The signed fields of a gateway descriptor: the URL and keys of a bank's ISO 20022 gateway."""
 
 _PARTS: Final[dict[str, tuple[Field, ...]]] = {
     "Member": (
@@ -169,7 +176,7 @@ _PARTS: Final[dict[str, tuple[Field, ...]]] = {
     ),
     "TwoAbove": (("string", "asset"), ("uint64", "amountMinor")),
 }
-"""Structs inside of kinds."""
+"""The struct types that are nested in transactions."""
 
 DOMAIN_TYPE: Final[tuple[Field, ...]] = (
     ("string", "name"),
@@ -180,19 +187,19 @@ DOMAIN_TYPE: Final[tuple[Field, ...]] = (
 
 
 def types_of(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
-    """The kind's own type and every struct in it, by name."""
+    """Return the EIP-712 types of a transaction class and its nested structs, by name."""
     fields = TYPES[kind]
     used = {base for each, _ in fields if (base := each.partition("[")[0]) in _PARTS}
     return {kind.__name__: fields} | {name: _PARTS[name] for name in sorted(used)}
 
 
 def keccak(data: bytes) -> bytes:
-    """Keccak-256, with the padding from before SHA-3."""
+    """Return the Keccak-256 hash of `data`, with the original (pre-SHA-3) padding."""
     return keccak_256(data).digest()
 
 
 def encode_type(primary: str, types: Types) -> str:
-    """The type's string: itself, then every struct it refers to, sorted by name."""
+    """Return the EIP-712 `encodeType` string: the primary type, then referenced structs by name."""
     found: set[str] = set()
     waiting = [primary]
     while waiting:
@@ -218,7 +225,7 @@ _STATIC: Final[dict[str, str]] = {
     "uint64": "24xQ",
     **{f"bytes{size}": f"{size}s{32 - size}x" for size in range(1, 33)},
 }
-"""Types that `struct` packs without help."""
+"""The EIP-712 types that `struct` can pack directly, with their formats."""
 
 
 def _hash_string(text: str) -> bytes:
@@ -226,11 +233,11 @@ def _hash_string(text: str) -> bytes:
 
 
 _WIDTHS: Final = frozenset(str(bits) for bits in range(8, 257, 8))
-"""Of integers, in bits, as the names of their types say it."""
+"""The valid integer widths in bits, as they appear in type names."""
 
 
 def _encoder_of(kind: str, types: Types, read: Reader) -> Encoder:
-    """How one value of any type becomes 32 bytes."""
+    """Return the function that encodes a value of EIP-712 type `kind` as 32 bytes."""
     if kind.endswith("]"):
         element = _encoder_of(kind[: kind.rindex("[")], types, read)
         return lambda values: keccak(b"".join(map(element, values)))
@@ -243,7 +250,7 @@ def _encoder_of(kind: str, types: Types, read: Reader) -> Encoder:
     if kind in _STATIC:
         return Struct(">" + _STATIC[kind]).pack
     if not (kind.startswith(("uint", "int")) and kind.removeprefix("u")[3:] in _WIDTHS):
-        broken("a type that EIP-712 does not know", type=kind)
+        broken("unknown EIP-712 type", type=kind)
     signed = kind.startswith("int")
     return lambda value: int(value).to_bytes(32, "big", signed=signed)
 
@@ -251,9 +258,10 @@ def _encoder_of(kind: str, types: Types, read: Reader) -> Encoder:
 def compile_struct(
     primary: str, types: Types, read: Reader, string: Encoder = _hash_string
 ) -> Encoder:
-    """A function from one value to its `hashStruct`. `string` hashes a text and may cache.
+    """Build the EIP-712 `hashStruct` function for the type `primary`.
 
-    Not compiled: types that contain themselves, and absent structs. No kind of ours has either.
+    `string` hashes a string and may cache its results. Recursive types and absent structs are not
+    supported; no transaction type uses them.
     """
     fields = types[primary]
     formats = ["32s"]
@@ -269,7 +277,7 @@ def compile_struct(
     pack = Struct(">" + "".join(formats)).pack
     type_hash = keccak(encode_type(primary, types).encode())
     values_of = read(*(name for _, name in fields))
-    alone = len(fields) == 1  # then a getter gives the value itself, not a tuple
+    alone = len(fields) == 1  # a getter for one field returns the value, not a tuple
 
     def hash_struct(value: Any) -> bytes:
         values = [values_of(value)] if alone else list(values_of(value))
@@ -282,10 +290,10 @@ def compile_struct(
 
 @dataclass(frozen=True, slots=True)
 class Domain:
-    """Which network a signature is for."""
+    """The EIP-712 domain, which binds a signature to one network."""
 
     chain: int
-    """`genesis.chain_of(genesis_hash)`."""
+    """The chain id, derived from the genesis hash by `chain_of`."""
     genesis_hash: bytes
 
     def values(self) -> dict[str, Any]:
@@ -297,7 +305,7 @@ class Domain:
         }
 
     def separator(self) -> bytes:
-        """32 bytes: the hash of the domain as an EIP-712 struct."""
+        """Return the 32-byte EIP-712 domain separator."""
         encode = [_encoder_of(kind, {}, attrgetter) for kind, _ in DOMAIN_TYPE]
         packed = [
             encoder(value) for encoder, value in zip(encode, self.values().values(), strict=True)
@@ -309,16 +317,18 @@ _DOMAIN: Final[Types] = {"EIP712Domain": DOMAIN_TYPE}
 
 _TRANSFER: Final = keccak(encode_type("Transfer", types_of(Transfer)).encode())
 _PAYMENT: Final = keccak(encode_type("Payment", types_of(Payment)).encode())
-"""The types' hashes."""
+"""The EIP-712 type hashes of `Transfer` and `Payment`."""
 
 
 def _snake(name: str) -> str:
-    """camelCase of the signed form → the struct's field name."""
+    """Convert an EIP-712 camelCase field name to snake_case."""
     return "".join(f"_{small(each)}" if small(each) != each else each for each in name)
 
 
 def read_struct(*names: str) -> Callable[[Any], Any]:
-    """A `Reader` of our structs, whose fields have the same names in snake_case."""
+    """Return a getter that reads the given camelCase fields from a struct with snake_case
+    fields.
+    """
     return attrgetter(*map(_snake, names))
 
 
@@ -331,12 +341,14 @@ _remembered: Final = lru_cache(maxsize=bounds.ASSET_HASHES_MAX)(_hash_string)
 
 @cache
 def _hash_of(kind: type[Transaction]) -> Encoder:
-    """The function that hashes transactions of a kind, which every domain shares."""
+    """Return the cached `hashStruct` function of a transaction type. It is the same for all
+    domains.
+    """
     return compile_struct(kind.__name__, types_of(kind), read_struct, _remembered)
 
 
 class Digester:
-    """Digests of every transaction kind under one domain. Safe to share between threads."""
+    """Computes the EIP-712 digests of transactions for one network. Thread-safe."""
 
     __slots__ = ("_prefix", "domain")
 
@@ -345,12 +357,14 @@ class Digester:
         self._prefix = b"\x19\x01" + domain.separator()
 
     def digest(self, transaction: Transaction) -> TxDigest:
-        """The 32 bytes that the payer signs: keccak256(0x1901 ‖ domain separator ‖ hashStruct)."""
+        """Return the digest that the sender signs: keccak256(0x1901 ‖ domain separator ‖
+        hashStruct).
+        """
         hashed = _hash_of(type(transaction))(transaction)
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
     def badge(self, account: bytes, bank: int, name: str, until_ms: int) -> TxDigest:
-        """The 32 bytes that a bank signs to say whose account it is."""
+        """Return the 32-byte digest that a bank signs to issue a payee credential."""
         hashed = _hash_badge((account, bank, name, until_ms))
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
@@ -363,12 +377,15 @@ class Digester:
         sealing_key: bytes,
         signing_key: bytes,
     ) -> TxDigest:
-        """The 32 bytes that a bank signs to say where its hub answers, and by which keys."""
+        """Return the 32-byte digest that a bank signs to publish its gateway's URL and keys."""
         values = bank, made_ms, url, tls_key_hash, sealing_key, signing_key
         return TxDigest(keccak_256(self._prefix + _hash_hub_card(values)).digest())
 
     def of_transfers(self, raws: list[bytes]) -> list[TxDigest | None]:
-        """`digest` for many transactions at once, in a third of the time. None for each that is not the canonical encoding of a `Transfer` or a `Payment`."""
+        """Compute the digests of many encoded payments, three times as fast as calling `digest`.
+
+        The result is None for each input that is not a canonical `Transfer` or `Payment`.
+        """
         digests = transfer_digests(raws, _TRANSFER, self._prefix, _remembered)
         if None in digests:
             paid = payment_digests(raws, _PAYMENT, self._prefix, _remembered)
@@ -377,9 +394,9 @@ class Digester:
 
 
 def typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:
-    """The same as the JSON-like document that wallets and hardware signers show (`eth_signTypedData_v4`).
+    """Return a transaction as the `eth_signTypedData_v4` document that wallets and signers display.
 
-    Byte strings stay bytes; a caller that needs JSON text writes them as 0x-hex.
+    Byte strings remain `bytes`. To produce JSON, encode them as 0x-prefixed hex.
     """
     types = types_of(type(transaction))
     primary = type(transaction).__name__
@@ -397,7 +414,9 @@ def typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:
 
 
 def _message(value: Any, fields: Sequence[Field], types: Types) -> dict[str, Any]:
-    """A struct's fields by their signed names, structs and lists inside as documents, too."""
+    """Convert a struct, including nested structs and lists, to a dict keyed by EIP-712 field
+    names.
+    """
     message: dict[str, Any] = {}
     for kind, name in fields:
         found, base = getattr(value, _snake(name)), kind.partition("[")[0]

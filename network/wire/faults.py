@@ -1,7 +1,8 @@
-"""Three kinds of error, told apart by whose fault they are.
+"""The three error types of the system, distinguished by their cause.
 
-`Refused` is the peer's or the client's fault: a reason code and data. `OperationalError` is the world's: disk, network.
-`InvariantError` is ours: it stays on in production and halts the node before it signs anything.
+`Refused` means invalid input from a peer or client, and carries a reason code and data.
+`OperationalError` means an environmental failure, such as disk or network. `InvariantError` means a
+bug. Invariant checks stay enabled in production and halt the node before it signs anything.
 """
 
 from typing import NoReturn, TypeVar
@@ -12,7 +13,13 @@ T = TypeVar("T")
 
 
 class Refused(Exception):
-    """Input that is not accepted. `reason` is a stable code for programs, `detail` a sentence for people."""
+    """Raised when input is not accepted.
+
+    Attributes:
+        reason: The stable, machine-readable reason code.
+        detail: A human-readable explanation.
+        facts: Structured data about the error, such as the limit that was exceeded.
+    """
 
     def __init__(self, reason: RejectReason, detail: str = "", **facts: object) -> None:
         self.reason = reason
@@ -22,11 +29,11 @@ class Refused(Exception):
 
 
 class OperationalError(Exception):
-    """The disk, the network or the system failed. The operation is retried, or the process stops."""
+    """A disk, network or system failure. The operation is retried, or the process stops."""
 
 
 class InvariantError(Exception):
-    """Our own rule was broken. The node halts before it signs."""
+    """An internal invariant was violated. The node halts before it signs anything."""
 
     def __init__(self, sentence: str, **facts: object) -> None:
         self.sentence = sentence
@@ -37,18 +44,18 @@ class InvariantError(Exception):
 
 
 def invariant(condition: bool, sentence: str, **facts: object) -> None:
-    """Raise `InvariantError` unless `condition` holds."""
+    """Raise `InvariantError` if `condition` is false."""
     if not condition:
         raise InvariantError(sentence, **facts)
 
 
 def broken(sentence: str, **facts: object) -> NoReturn:
-    """Raise `InvariantError`. The type checker knows that this never returns."""
+    """Raise `InvariantError` unconditionally."""
     raise InvariantError(sentence, **facts)
 
 
 def present(value: T | None, sentence: str, **facts: object) -> T:
-    """Return `value`. `InvariantError` if it is None."""
+    """Return `value`, or raise `InvariantError` if it is None."""
     if value is None:
         raise InvariantError(sentence, **facts)
     return value

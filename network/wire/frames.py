@@ -1,7 +1,8 @@
-"""The envelope between nodes: a frame is one byte of channel and a payload; a message is many frames.
+"""Framing of the peer-to-peer protocol, and its size limits.
 
-A WebSocket message is frames one after the other, each behind its length (4 bytes, big-endian), so that one turn of the loop
-sends one message per peer. Decided here: the bounds of both. Not here: payloads, which each channel's reader decodes.
+A frame is one channel byte followed by a payload. A WebSocket message is a sequence of frames, each
+prefixed with its length (4 bytes, big-endian), so one event loop iteration sends one message per
+peer. Each channel's consumer decodes its own payloads.
 """
 
 from collections.abc import Iterable
@@ -14,7 +15,7 @@ from tallystick.network.wire.reasons import RejectReason
 
 
 class Channel(IntEnum):
-    """Which part of a node reads the frame."""
+    """The logical channel of a frame, which selects the component that receives it."""
 
     SESSION = 0
     CONSENSUS = 1
@@ -36,15 +37,15 @@ _PREFIXES: Final = tuple(bytes([channel]) for channel in Channel)
 
 
 def payload_bytes_max(channel: Channel) -> int:
-    """The bound of one payload on this channel."""
+    """Return the maximum payload size of `channel`, in bytes."""
     return _PAYLOAD_BYTES_MAX[channel]
 
 
 def pack(channel: Channel, payload: bytes) -> bytes:
-    """One frame. `InvariantError` if the payload exceeds its channel's bound."""
+    """Build a frame. Raises `InvariantError` if the payload exceeds the channel's size limit."""
     invariant(
         len(payload) <= _PAYLOAD_BYTES_MAX[channel],
-        "payload above its channel's bound",
+        "payload exceeds the channel's size limit",
         channel=channel.name,
         bytes=len(payload),
     )
@@ -52,9 +53,9 @@ def pack(channel: Channel, payload: bytes) -> bytes:
 
 
 def unpack(frame: bytes) -> tuple[Channel, bytes]:
-    """Channel and payload, or `Refused` with MALFORMED or OVERSIZED."""
+    """Split a frame into channel and payload, or raise `Refused` with MALFORMED or OVERSIZED."""
     if not frame or frame[0] >= len(_CHANNELS):
-        raise Refused(RejectReason.MALFORMED, "a frame without a known channel")
+        raise Refused(RejectReason.MALFORMED, "the frame is empty or has an unknown channel")
     channel = _CHANNELS[frame[0]]
     if len(frame) - 1 > _PAYLOAD_BYTES_MAX[channel]:
         raise Refused(
@@ -67,7 +68,7 @@ def unpack(frame: bytes) -> tuple[Channel, bytes]:
 
 
 def pack_many(frames: Iterable[bytes]) -> bytes:
-    """One WebSocket message of at least one frame. The caller keeps within the bounds (`fits`)."""
+    """Join one or more frames into a WebSocket message. Use `fits` to stay within the limits."""
     parts: list[bytes] = []
     size = 0
     for frame in frames:
@@ -77,15 +78,18 @@ def pack_many(frames: Iterable[bytes]) -> bytes:
     count = len(parts) // 2
     invariant(
         1 <= count <= bounds.FRAMES_PER_MESSAGE_MAX,
-        "frames of one message out of bounds",
+        "a message has no frames or too many frames",
         frames=count,
     )
-    invariant(size <= bounds.FRAME_BYTES_MAX, "message above its bound", bytes=size)
+    invariant(size <= bounds.FRAME_BYTES_MAX, "message exceeds the size limit", bytes=size)
     return b"".join(parts)
 
 
 def fits(frames: int, bytes_so_far: int, frame: bytes) -> bool:
-    """Whether `frame` may join a message that has `frames` frames and `bytes_so_far` bytes, lengths included."""
+    """Return whether `frame` can be added to a message without exceeding its limits.
+
+    `frames` and `bytes_so_far` describe the message so far, including length prefixes.
+    """
     return (
         frames < bounds.FRAMES_PER_MESSAGE_MAX
         and bytes_so_far + 4 + len(frame) <= bounds.FRAME_BYTES_MAX
@@ -93,7 +97,7 @@ def fits(frames: int, bytes_so_far: int, frame: bytes) -> bool:
 
 
 def unpack_many(data: bytes) -> tuple[bytes, ...]:
-    """The frames of one message, or `Refused` with MALFORMED or OVERSIZED; never a part of them."""
+    """Split a message into all of its frames, or raise `Refused` with MALFORMED or OVERSIZED."""
     if len(data) > bounds.FRAME_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.FRAME_BYTES_MAX)
     frames: list[bytes] = []
@@ -102,10 +106,10 @@ def unpack_many(data: bytes) -> tuple[bytes, ...]:
         start = offset + 4
         offset = start + int.from_bytes(data[offset:start], "big")
         if start >= offset or offset > end:
-            raise Refused(RejectReason.MALFORMED, "a frame is empty or cut off", offset=start)
+            raise Refused(RejectReason.MALFORMED, "a frame is empty or truncated", offset=start)
         if len(frames) == bounds.FRAMES_PER_MESSAGE_MAX:
             raise Refused(RejectReason.OVERSIZED, "too many frames in one message")
         frames.append(data[start:offset])
     if not frames:
-        raise Refused(RejectReason.MALFORMED, "a message without frames")
+        raise Refused(RejectReason.MALFORMED, "the message contains no frames")
     return tuple(frames)

@@ -1,7 +1,8 @@
-"""Hashes that are computed thousands of times a second: leaves and levels of RFC 6962 trees, and the digests of transfers.
+"""Batch hashing for hot paths: RFC 6962 leaves and tree levels, and payment digests.
 
-`_hashing.c` has faster versions of these functions, used if it was compiled (PEP 399). Both give the same results.
-Not here: what is hashed, and why (`eip712`, `transactions.codec`, `network.proofs.merkle`).
+If `_hashing.c` was compiled, its faster equivalents replace these functions (PEP 399). The hashed
+formats are defined in `tallystick.network.wire.eip712`,
+`tallystick.network.wire.transactions.codec` and `tallystick.network.proofs.merkle`.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,12 +11,15 @@ from struct import iter_unpack
 
 
 def leaf_hashes(leaves: Sequence[bytes]) -> list[bytes]:
-    """SHA-256(0x00 ‖ leaf) of each."""
+    """Return the RFC 6962 leaf hash, SHA-256(0x00 ‖ leaf), of each leaf."""
     return [sha256(b"\x00" + leaf).digest() for leaf in leaves]
 
 
 def level_above(level: bytes) -> bytes:
-    """The joined hashes of a tree's level → SHA-256(0x01 ‖ left ‖ right) of each pair, and the last one as it is if it has no neighbour."""
+    """Compute the next level of a Merkle tree from the concatenated hashes of the level below.
+
+    Each pair becomes SHA-256(0x01 ‖ left ‖ right). An unpaired last hash is carried up unchanged.
+    """
     even = len(level) & ~63
     above = [sha256(b"\x01" + pair).digest() for (pair,) in iter_unpack("64s", level[:even])]
     return b"".join(above) + level[even:]
@@ -24,10 +28,12 @@ def level_above(level: bytes) -> bytes:
 def transfer_digests(
     raws: list[bytes], type_hash: bytes, prefix: bytes, hash_of: Callable[[str], bytes]
 ) -> list[bytes | None]:
-    """The digest that the payer signs of each raw transaction. None for each that is not the canonical encoding of a `Transfer`.
+    """Return the EIP-712 digest of each encoded `Transfer`, or None for any other input.
 
-    `type_hash`: of `Transfer(…)`. `prefix`: 0x1901 ‖ domain separator. `hash_of`: Keccak-256 of an asset's code. The bounds of the
-    fields are not checked. This Python version always returns None, since it would not be faster than `Digester.digest`.
+    `type_hash` is the type hash of `Transfer`, `prefix` is 0x1901 ‖ domain separator, and `hash_of`
+    returns the Keccak-256 of an asset code. The encoding must be canonical, but field ranges are
+    not checked. This Python fallback always returns None, because it would be no faster than
+    `Digester.digest`.
     """
     return [None] * len(raws)
 
@@ -35,12 +41,12 @@ def transfer_digests(
 def payment_digests(
     raws: list[bytes], type_hash: bytes, prefix: bytes, hash_of: Callable[[str], bytes]
 ) -> list[bytes | None]:
-    """The same for each `Payment`. `type_hash`: of `Payment(…)`."""
+    """Like `transfer_digests`, but for `Payment` transactions and their type hash."""
     return transfer_digests(raws, type_hash, prefix, hash_of)
 
 
 COMPILED = False
-"""Whether all of them are."""
+"""Whether all of these functions come from the C extension."""
 try:
     from tallystick.network.wire._hashing import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
         leaf_hashes,
@@ -50,7 +56,7 @@ try:
 except ImportError:
     pass
 else:
-    try:  # one that an earlier release has compiled lacks this
+    try:  # an extension compiled by an earlier release lacks this function
         from tallystick.network.wire._hashing import (  # type: ignore[assignment]  # noqa: F401
             payment_digests,
         )

@@ -1,27 +1,27 @@
-"""The names of things, as types. Inside the system an id is bytes or an integer, never a hex string."""
+"""Identifier types. Internally, ids are bytes or integers and never hex strings."""
 
 from typing import NewType
 
 BodyId = NewType("BodyId", bytes)
-"""32 bytes: SHA-256(0x00 ‖ raw transaction), which is also the transaction's leaf in the block's tree."""
+"""The 32-byte id of an encoded transaction: SHA-256(0x00 ‖ raw), its leaf hash in the block."""
 
 TxDigest = NewType("TxDigest", bytes)
-"""32 bytes: the EIP-712 digest that the payer signed. It does not cover the signatures."""
+"""The 32-byte EIP-712 digest that the sender signs. It does not cover the signatures."""
 
 PaymentId = NewType("PaymentId", bytes)
-"""32 bytes, chosen by the client, unique for its account. A UETR maps into it."""
+"""A 32-byte idempotency key, chosen by the client and unique per account. It can encode a UETR."""
 
 AccountId = NewType("AccountId", bytes)
-"""20 bytes, assigned by the ledger from (participant, serial)."""
+"""A 20-byte account id, derived by the ledger from (participant, serial)."""
 
 ParticipantId = NewType("ParticipantId", int)
-"""A bank on the ledger (u32), listed in genesis."""
+"""The id (u32) of a bank, as listed in the genesis document."""
 
 NodeId = NewType("NodeId", int)
-"""A process that speaks the peer protocol (u16). Members are listed in genesis; an id is never reused."""
+"""The id (u16) of a node in the peer protocol. Ids are never reused."""
 
 Link = NewType("Link", bytes)
-"""32 bytes: order and outcome of one block in one digest."""
+"""The 32-byte block hash, which covers the header and the execution result."""
 
 Height = NewType("Height", int)
 Epoch = NewType("Epoch", int)

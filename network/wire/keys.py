@@ -1,10 +1,12 @@
-"""Checks public keys and signatures: secp256k1 for clients' transactions, Ed25519 for nodes' votes.
+"""Validates public keys and signatures: secp256k1 for transactions and Ed25519 for votes.
 
-Decided here: which keys and signatures are valid. secp256k1: 33-byte compressed points, 64-byte r‖s, 0 < r < n and
-0 < s ≤ n/2. Ed25519: canonical points that are not of small order, then OpenSSL's verdict (RFC 8032, cofactorless, s < L);
-libsodium, which is twice as fast and accepts a little less, is asked first.
-Not here: whose key it is, how many are needed, private keys. `verify_spend` is the hottest function of the system: it is the
-bare libsecp256k1 call with the parsed key remembered, and holds no state that two threads could share.
+For secp256k1, keys are 33-byte compressed points and signatures are 64-byte r‖s with 0 < r < n and
+0 < s ≤ n/2. For Ed25519, keys must be canonical and not of small order, and a signature is valid if
+OpenSSL accepts it (RFC 8032, cofactorless, s < L). libsodium is tried first, because it is twice as
+fast and slightly stricter.
+
+`verify_spend` is the hottest function in the system. It calls libsecp256k1 directly, caches parsed
+keys and is thread-safe. Key ownership, thresholds and private keys are handled elsewhere.
 """
 
 from functools import lru_cache
@@ -30,12 +32,11 @@ _POINT = ffi.typeof("secp256k1_pubkey *")
 
 
 _points: Final[dict[bytes, object]] = {}
-"""Parsed keys, the oldest first. A plain dictionary: an order of use would be written at every look-up, and with thousands of
-keys that costs more than it saves."""
+"""A FIFO cache of parsed keys. With thousands of keys, LRU bookkeeping costs more than it saves."""
 
 
 def _parse(key33: bytes) -> object | None:
-    """The point of a key that is not remembered, None if the bytes are not one. Decompression costs 5 µs."""
+    """Parse and cache a compressed key, or return None if it is invalid. This takes about 5 µs."""
     if len(key33) != 33:
         return None
     point: object = _new(_POINT)
@@ -43,16 +44,16 @@ def _parse(key33: bytes) -> object | None:
         return None
     if len(_points) >= bounds.PARSED_KEYS_MAX:
         for oldest in list(_points)[: 1 + bounds.PARSED_KEYS_MAX // 16]:
-            _points.pop(oldest, None)  # another thread may forget the same ones
+            _points.pop(oldest, None)  # another thread may be evicting the same keys
     _points[key33] = point
     return point
 
 
 def verify_spend(key33: bytes, digest32: bytes, signature64: bytes) -> bool:
-    """Whether `signature64` (r‖s, low s) over `digest32` is by the compressed key `key33`. Never raises on bytes.
+    """Return whether `signature64` (r‖s, low s) is a valid signature of `digest32` by `key33`.
 
-    libsecp256k1 itself refuses r or s that is zero or not below the order, and high s; lengths are checked here, since C
-    would read past the end of a shorter buffer.
+    Returns False for malformed input. libsecp256k1 rejects high s and any r or s that is zero or
+    out of range. Lengths are checked here, because the C code would read past a short buffer.
     """
     point = _points.get(key33) or _parse(key33)
     if point is None or len(signature64) != 64 or len(digest32) != 32:
@@ -66,13 +67,16 @@ def verify_spend(key33: bytes, digest32: bytes, signature64: bytes) -> bool:
 
 
 def is_low_s(signature64: bytes) -> bool:
-    """Whether s ≤ n/2. High s is refused so that nobody but the signer can vary a signature."""
+    """Return whether s ≤ n/2. Requiring low s prevents third parties from altering a signature."""
     return len(signature64) == 64 and signature64[32:] <= _HALF_ORDER
 
 
 def low_s(signature64: bytes) -> bytes:
-    """Return the one of a signature's two forms that the ledger takes. Whoever has either can compute the other; cloud key services and many
-    HSMs give both alike. Anything but 64 bytes, and an s beyond the order, stays as it is."""
+    """Normalize an ECDSA signature to the low-s form that the ledger requires.
+
+    Cloud key services and many HSMs return either form, and each can be computed from the other.
+    Input that is not 64 bytes or has s out of range is returned unchanged.
+    """
     s = int.from_bytes(signature64[32:], "big")
     if len(signature64) != 64 or is_low_s(signature64) or s >= SECP256K1_ORDER:
         return signature64
@@ -80,7 +84,7 @@ def low_s(signature64: bytes) -> bytes:
 
 
 def check_spend_key(key33: bytes) -> bool:
-    """Whether the bytes are a compressed point of secp256k1."""
+    """Return whether `key33` is a valid compressed secp256k1 public key."""
     return key33 in _points or _parse(key33) is not None
 
 
@@ -89,10 +93,10 @@ _D: Final = -121665 * pow(121666, -1, _P) % _P
 
 
 def _is_small_order(y: int) -> bool:
-    """Whether a point with this y has an order that divides 8.
+    """Return whether the Ed25519 point with this y coordinate has an order that divides 8.
 
-    y = ±1 has order 1 or 2, y = 0 order 4. A point of order 8 doubles to y = 0, so x² = -y², and the curve's equation
-    -x² + y² = 1 + dx²y² becomes dy⁴ + 2y² = 1.
+    y = ±1 has order 1 or 2, and y = 0 has order 4. A point of order 8 doubles to y = 0, so x² =
+    -y², and the curve equation -x² + y² = 1 + dx²y² becomes dy⁴ + 2y² = 1.
     """
     return y in {0, 1, _P - 1} or (_D * pow(y, 4, _P) + 2 * y * y - 1) % _P == 0
 
@@ -105,21 +109,23 @@ def _vote_key(key32: bytes) -> Ed25519PublicKey | None:
     if y >= _P or _is_small_order(y):
         return None
     x_squared = (y * y - 1) * pow(_D * y * y + 1, -1, _P) % _P
-    if pow(x_squared, (_P - 1) // 2, _P) != 1:  # x = 0 is y = ±1, refused above
+    if pow(x_squared, (_P - 1) // 2, _P) != 1:  # x = 0 implies y = ±1, which was rejected above
         return None
     return Ed25519PublicKey.from_public_bytes(key32)
 
 
 def check_vote_key(key32: bytes) -> bool:
-    """Whether the bytes are the canonical encoding of a point of Ed25519 that is not of small order."""
+    """Return whether `key32` is a canonical Ed25519 public key that is not of small order."""
     return _vote_key(key32) is not None
 
 
 def verify_vote(key32: bytes, message: bytes, signature64: bytes) -> bool:
-    """Whether `signature64` over `message` is by `key32`. Never raises on bytes.
+    """Return whether `signature64` is a valid Ed25519 signature of `message` by `key32`.
 
-    What libsodium accepts, OpenSSL accepts as well. What libsodium refuses, OpenSSL decides: libsodium also refuses an R of small order,
-    which only the key's holder can make, and members whose libraries differ would disagree.
+    Returns False for malformed input. OpenSSL accepts everything that libsodium accepts, and makes
+    the final decision when libsodium rejects. libsodium also rejects an R of small order, which
+    only the key holder can produce; without the fallback, validators with different libraries would
+    disagree.
     """
     key = _vote_key(key32)
     if key is None or len(signature64) != 64:

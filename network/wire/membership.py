@@ -1,8 +1,9 @@
-"""The members of an epoch as they are signed and hashed: each entry, its checkpoint key, spare ids, and the whole set.
+"""Signed and hashed formats of the validator set: validators, checkpoint keys and spare ids.
 
-Decided here: the bytes whose digest is `Result.next_epoch`. Epoch 0 is the genesis document's; the set of every later epoch stands
-in the block that closed the epoch before it. Not here: how many are a quorum (`network.proofs.members`), who may change the
-set (`contracts.membership`).
+`Result.next_epoch` is the digest of these bytes. The genesis document defines the set for epoch 0,
+and the last block of each epoch commits to the next set. Quorum sizes are in
+`tallystick.network.proofs.members`, and the rules for changing the set are in
+`tallystick.contracts.membership`.
 """
 
 from typing import Annotated
@@ -19,7 +20,7 @@ Name = Annotated[str, Meta(min_length=1, max_length=64)]
 MemberId = Annotated[NodeId, Meta(ge=0, lt=2**16)]
 Participant = Annotated[ParticipantId, Meta(ge=0, lt=2**32)]
 BlsKey = Annotated[bytes, Meta(min_length=bls.KEY_BYTES, max_length=bls.KEY_BYTES)]
-"""BLS12-381, in G1."""
+"""A BLS12-381 public key in G1."""
 BlsSignature = Annotated[
     bytes, Meta(min_length=bls.SIGNATURE_BYTES, max_length=bls.SIGNATURE_BYTES)
 ]
@@ -28,59 +29,66 @@ _MEMBERS = Tag(b"tallystick/members")
 
 
 class MemberEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A node that votes."""
+    """A validator's id, name, participant and public keys."""
 
     id: MemberId
     name: Name
     participant: Participant
     vote_key: Hash
-    """Ed25519 public key."""
+    """The validator's Ed25519 public key."""
     tls_key_hash: Hash
-    """SHA-256 of the TLS key's SubjectPublicKeyInfo: identity is a key, not a certificate's dates."""
+    """The SHA-256 of the TLS key's SubjectPublicKeyInfo. The key is pinned, not the certificate."""
 
 
 class CheckpointKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A member's key for checkpoints. It stands in the genesis document, or in the transaction that lets the member in."""
+    """A validator's BLS checkpoint key, from the genesis document or the transaction that added
+    it.
+    """
 
     member: MemberId
     key: BlsKey
     possession: BlsSignature
-    """Proof of possession: a signature over the key by its own secret. It rules out keys that are computed from others' keys."""
+    """The proof of possession, a signature of the key by its own secret. It prevents rogue-key
+    attacks.
+    """
 
 
 class SpareEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An id that a participant may put in the place of one of its members, once, with new keys and without a vote."""
+    """A pre-approved id with which a participant can replace its validator once, without a vote."""
 
     id: MemberId
     participant: Participant
 
 
 class EpochMembers(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """All members of one epoch, by ascending id."""
+    """The validator set of one epoch, sorted by id."""
 
     epoch: U64
     members: Annotated[tuple[MemberEntry, ...], Meta(min_length=1, max_length=bounds.MEMBERS_MAX)]
     checkpoint_keys: Annotated[tuple[BlsKey, ...], Meta(max_length=bounds.MEMBERS_MAX)] = ()
-    """One for each member, in their order, or none: then the network has no checkpoints. Their possession was proven when they
-    entered."""
+    """One key per validator, in the same order, or empty if the network has no checkpoints.
+
+    Each key's proof of possession was verified when the validator joined.
+    """
 
 
 EPOCH_MEMBERS = Codec(EpochMembers, bytes_max=64 * 1024)
-"""64 members with the longest names need about 26,000 bytes."""
+"""The codec for validator sets. 64 validators with the longest names need about 26,000 bytes."""
 
 
 def members_digest(members: EpochMembers) -> bytes:
-    """32 bytes: what the block that closes the epoch before writes into `Result.next_epoch`."""
+    """Return the 32-byte digest of a validator set, as stored in `Result.next_epoch`."""
     return _MEMBERS.hash(EPOCH_MEMBERS.encode(members))
 
 
 def count_fault(engine: str, count: int) -> str | None:
-    """Why an epoch cannot have this number of members, None if it can.
+    """Return an error message if `count` is not a valid number of validators, else None.
 
-    PBFT takes one member or at least four: two or three tolerate no lying member, and two not even a crash.
+    PBFT requires one validator or at least four. Two or three tolerate no Byzantine fault, and two
+    do not even tolerate a crash.
     """
     if count > bounds.MEMBERS_MAX:
-        return f"{count} members are more than {bounds.MEMBERS_MAX}"
+        return f"{count} validators exceed the maximum of {bounds.MEMBERS_MAX}"
     if count < 1 or (engine == "pbft" and 1 < count < bounds.MEMBERS_BFT_MIN):
-        return f"{count} members: one, or at least {bounds.MEMBERS_BFT_MIN}, make an epoch"
+        return f"cannot run with {count} validators: use one, or at least {bounds.MEMBERS_BFT_MIN}"
     return None

@@ -1,6 +1,6 @@
-"""Converts amounts between the text that people write and integer minor units. No floats.
+"""Converts amounts between decimal text and integer minor units, without floating point.
 
-Decided here: the one accepted spelling of an amount, and that sums saturate. Not here: whether an amount may be paid.
+Only one text format is accepted, and sums saturate instead of overflowing.
 """
 
 from typing import Final
@@ -20,50 +20,58 @@ _DECIMALS: Final = {
     }.items()
     for code in codes.split(" ")
 }
-"""The currencies of ISO 4217 that do not have two decimal places."""
+"""The ISO 4217 currencies that do not have two decimal places."""
 
 
 def decimals_of(code: str) -> int:
-    """Return the decimal places of an asset that the genesis document does not have.
+    """Return the number of decimal places of an asset that was added after genesis.
 
-    They follow from its code, as ISO 4217 has them, and two for every other code: so a receipt says the amount without asking anybody.
+    The value comes from ISO 4217 and defaults to two, so a receipt's amount can be formatted
+    offline.
     """
     return _DECIMALS.get(code, 2)
 
 
 def parse_amount(text: str, exponent: int, minimum_minor: int = 1) -> int:
-    """Minor units of a decimal text such as "1250.75", or `Refused(BAD_FIELD)` with a sentence that says what is wrong.
+    """Convert a decimal string such as "1250.75" to minor units.
 
-    `exponent` is the asset's number of decimals (0 … 6). Accepted: digits, then optionally a point and 1 … `exponent`
-    digits. Refused: signs, exponents, spaces, separators, leading zeros, digits of other scripts, more decimals than the
-    asset has (never rounded), less than `minimum_minor`, more than AMOUNT_MINOR_MAX.
+    `exponent` is the asset's number of decimal places (0 to 6). The text must be ASCII digits,
+    optionally followed by a point and up to `exponent` digits. Raises `Refused(BAD_FIELD)` for
+    signs, exponents, spaces, separators, leading zeros, too many decimal places (amounts are never
+    rounded), and values below `minimum_minor` or above AMOUNT_MINOR_MAX.
     """
     if len(text) > bounds.AMOUNT_TEXT_LENGTH_MAX:
         raise Refused(RejectReason.BAD_FIELD, "the amount is too long", length=len(text))
     whole, point, fraction = text.partition(".")
     if not whole or not _DIGITS.issuperset(whole + fraction) or (point and not fraction):
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is not an amount such as 1250.75")
+        raise Refused(
+            RejectReason.BAD_FIELD, f"{text!r} is not an amount; use a format such as 1250.75"
+        )
     if len(whole) > 1 and whole[0] == "0":
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} has leading zeros")
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} must not have leading zeros")
     if len(fraction) > exponent:
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} has more than {exponent} decimals")
     minor = int(whole + fraction.ljust(exponent, "0"))
     if minor < minimum_minor:
         raise Refused(
-            RejectReason.BAD_FIELD, f"{text!r} is below {format_amount(minimum_minor, exponent)}"
+            RejectReason.BAD_FIELD,
+            f"{text!r} is below the minimum of {format_amount(minimum_minor, exponent)}",
         )
     if minor > bounds.AMOUNT_MINOR_MAX:
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is above the largest amount")
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} exceeds the largest supported amount")
     return minor
 
 
 def format_amount(minor: int, exponent: int) -> str:
-    """The text of an amount, always with all of the asset's decimals: `parse_amount` gives the same integer back."""
+    """Format minor units as a decimal string with all of the asset's decimal places.
+
+    This is the inverse of `parse_amount`.
+    """
     digits = str(abs(minor)).rjust(exponent + 1, "0")
     sign = "-" if minor < 0 else ""
     return f"{sign}{digits[:-exponent]}.{digits[-exponent:]}" if exponent else sign + digits
 
 
 def saturating_sum(left_minor: int, right_minor: int) -> int:
-    """The sum of two amounts, at most AMOUNT_MINOR_MAX."""
+    """Return the sum of two amounts, capped at AMOUNT_MINOR_MAX."""
     return min(left_minor + right_minor, bounds.AMOUNT_MINOR_MAX)

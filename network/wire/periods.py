@@ -1,4 +1,4 @@
-"""Reads years, months and days as people write them, such as `2026-12`, for statements."""
+"""Parses statement periods: a year, a month or a day, such as `2026-12`."""
 
 import re
 from datetime import date, datetime, time, timedelta, tzinfo
@@ -11,7 +11,7 @@ _PERIOD: Final = re.compile(r"(\d{4})(?:-(\d{2})(?:-(\d{2}))?)?", re.ASCII)
 
 
 def days_of(text: str) -> tuple[date, date]:
-    """The first day of a year, month or day, and the first day after it."""
+    """Parse a year, month or day, and return its first day and the first day after it."""
     found = _PERIOD.fullmatch(text)
     try:
         if found is None:
@@ -26,10 +26,13 @@ def days_of(text: str) -> tuple[date, date]:
     except (ValueError, OverflowError):
         raise Refused(
             RejectReason.BAD_REQUEST,
-            "A period is a year, a month or a day, such as 2026, 2026-12 or 2026-12-23.",
+            "The period must be a year, a month or a day, such as 2026, 2026-12 or 2026-12-23.",
         ) from None
 
 
 def midnight_ms(day: date, zone: tzinfo) -> int:
-    """When a day begins; where a clock change skips midnight, the first moment after it."""
+    """Return the start of `day` in `zone`, in milliseconds since the Unix epoch.
+
+    If a clock change skips midnight, the first moment after it is returned.
+    """
     return int(datetime.combine(day, time(), zone).timestamp()) * 1000

@@ -1,8 +1,9 @@
-"""Which characters show: every code point of Unicode 16.0 but those of the categories C and Z, and the space.
+"""A fixed table of printable characters: Unicode 16.0 without categories C and Z, plus the space.
 
-Fixed for ever, so that two nodes judge one name alike whatever Python they run. It holds all that Python 3.11 to 3.14
-print. `tests/unit/wire/test_text.py` compares it with the running Python's own table; the browser's verifier has the
-same ranges in `docs/verifier/src/printable.js`.
+The table never changes, so all nodes validate names identically on any Python version. It includes
+everything that Python 3.11 to 3.14 consider printable. `tests/unit/wire/test_text.py` compares it
+with the running Python's table. The JavaScript verifier has the same ranges in
+`docs/verifier/src/printable.js`.
 """
 
 from typing import Final
@@ -89,7 +90,7 @@ fe76-fefc ff01-ffbe ffc2-ffc7 ffca-ffcf ffd2-ffd7 ffda-ffdc ffe0-ffe6 ffe8-ffee 
 20000-2a6df 2a700-2b739 2b740-2b81d 2b820-2cea1 2ceb0-2ebe0 2ebf0-2ee5d 2f800-2fa1d 30000-3134a
 31350-323af e0100-e01ef
 """
-"""Ranges of code points in hex, first and last, ascending."""
+"""Inclusive ranges of printable code points, in hex and in ascending order."""
 
 YOUNG: Final = """
 897 cf3 ece 1b4e-1b4f 1b7f 1c89-1c8a 2427-2429 2ffc-2fff 31e4-31e5 31ef a7cb-a7cd a7da-a7dc
@@ -102,4 +103,4 @@ YOUNG: Final = """
 1fac6 1face-1facf 1fada-1fadc 1fadf 1fae8-1fae9 1faf7-1faf8 1fbcb-1fbef 2b739 2ebf0-2ee5d
 31350-323af
 """
-"""Those of them that Unicode 14.0 lacks, and with it Python 3.11."""
+"""The printable code points that are missing from Unicode 14.0, and therefore from Python 3.11."""

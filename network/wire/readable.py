@@ -1,8 +1,9 @@
-"""Writes a struct as JSON that people can read, with field names and lower-case hex, and reads it back.
+"""Converts structs to and from readable JSON with named fields and lowercase hex.
 
-Each value has one spelling: all fields in their order, nothing else, each key once; only white space is free. So people and
-programs read the same value. The JSON is decoded into a type made from the struct's own (bytes become
-hex strings of their length), so bounds hold, nesting is bounded, and an error names the field.
+The JSON is canonical apart from whitespace: every field appears once, in order, with no extras. A
+human reader and a program therefore always see the same value. Decoding uses a type generated from
+the struct, with bytes as fixed-length hex strings, so field limits apply, nesting is limited, and
+errors name the field.
 """
 
 from functools import cache
@@ -19,7 +20,7 @@ T = TypeVar("T", bound=Struct)
 
 
 def to_readable(value: Any) -> Any:
-    """Objects, lists, hex strings, texts and integers, ready for a JSON encoder."""
+    """Convert a value to JSON-compatible dicts, lists, strings and integers, with bytes as hex."""
     if isinstance(value, Struct):
         return {name: to_readable(getattr(value, name)) for name in value.__struct_fields__}
     if isinstance(value, bytes):
@@ -30,12 +31,15 @@ def to_readable(value: Any) -> Any:
 
 
 def to_json(value: Struct) -> bytes:
-    """Indented JSON text with a final newline."""
+    """Serialize a struct as indented JSON with a trailing newline."""
     return msgspec.json.format(msgspec.json.encode(to_readable(value)), indent=2) + b"\n"
 
 
 def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
-    """The struct, or `Refused`: OVERSIZED, MALFORMED (naming the field) or NON_CANONICAL (another spelling)."""
+    """Parse canonical JSON into a struct of `type_`.
+
+    Raises `Refused` with OVERSIZED, MALFORMED (naming the field) or NON_CANONICAL.
+    """
     if len(data) > bytes_max:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bytes_max)
     try:
@@ -45,20 +49,25 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
     value: T = _from_twin(twin, type_)
     if msgspec.json.format(data, indent=-1) != msgspec.json.encode(to_readable(value)):
         raise Refused(
-            RejectReason.NON_CANONICAL, "a key stands twice or out of order, or a text is escaped"
+            RejectReason.NON_CANONICAL,
+            "the JSON has duplicate or reordered keys, or unnecessary escapes",
         )
     return value
 
 
 @cache
 def _twin_of(type_: type[Struct]) -> type[Struct]:
-    """A struct type with the same fields, decoded from objects instead of arrays."""
+    """Return a struct type with the same fields that decodes from JSON objects instead of
+    arrays.
+    """
     fields = [(each.name, _readable(each.type, ())) for each in msgspec.structs.fields(type_)]
     return msgspec.defstruct(type_.__name__, fields, frozen=True, forbid_unknown_fields=True)
 
 
 def _readable(type_: Any, meta: tuple[Meta, ...]) -> Any:
-    """The type that a field has in the twin; `meta` are the constraints met on the way in."""
+    """Return the JSON counterpart of a field type. `meta` holds the constraints collected so
+    far.
+    """
     if get_origin(type_) is Annotated:
         inner, *added = get_args(type_)
         return _readable(inner, (*meta, *added))
@@ -81,7 +90,7 @@ def _readable(type_: Any, meta: tuple[Meta, ...]) -> Any:
 
 
 def _from_twin(value: Any, type_: Any) -> Any:
-    """Undo `to_readable`: the twin's values in the struct's own types."""
+    """Convert decoded JSON values back to the struct's own types, reversing `to_readable`."""
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
     if value is None:

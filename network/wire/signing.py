@@ -1,8 +1,11 @@
-"""The exact bytes that a node signs with its vote key: tag, chain, lane, epoch, then the position and what stands there.
+"""The exact byte layouts of the messages that validators sign.
 
-No raw hash is ever signed, and no message for one purpose, chain, lane, epoch, view, height or phase is valid for another.
-All integers are big-endian; every message has a fixed length. `held_message` and `ready_message` name no epoch: what a disk holds and
-what a release knows does not change with the members.
+Each message contains a tag, the chain, the lane and the epoch, followed by a position and its
+content. A raw hash is never signed, so a signature is valid for only one purpose, chain, lane,
+epoch, view, height and phase. Integers are big-endian and every message has a fixed length.
+
+`held_message` and `ready_message` omit the epoch, because a node's stored data and software release
+do not depend on the validator set.
 """
 
 from collections.abc import Iterable
@@ -15,7 +18,7 @@ from tallystick.network.wire.ids import BodyId, Epoch, Height, Link, View
 
 
 class Phase(IntEnum):
-    """The two votes of PBFT over one link. Raft's countersignature is a COMMIT."""
+    """The two PBFT voting phases. A Raft countersignature uses COMMIT."""
 
     PREPARE = 1
     COMMIT = 2
@@ -33,10 +36,10 @@ _READY = Struct(">17sQHH32sQ")
 
 
 def _whole(*hashes: bytes) -> None:
-    """Check lengths: `struct` silently pads a short hash and cuts a long one."""
+    """Check that each hash has 32 bytes, because `struct` silently pads or truncates."""
     for hash_ in hashes:
         if len(hash_) != 32:
-            broken("what is signed is not a 32-byte hash", bytes=len(hash_))
+            broken("a hash in a signed message is not 32 bytes", bytes=len(hash_))
 
 
 def vote_message(
@@ -49,7 +52,7 @@ def vote_message(
     link: Link,
     parent_link: Link,
 ) -> bytes:
-    """A PREPARE or COMMIT vote for `link` at `height` in `view`."""
+    """Return the bytes to sign for a PREPARE or COMMIT vote on block hash `link`."""
     _whole(link, parent_link)
     return _VOTE.pack(
         b"tallystick/vote\0", chain, lane, epoch, view, height, phase, link, parent_link
@@ -59,7 +62,7 @@ def vote_message(
 def proposal_message(
     chain: int, lane: int, epoch: Epoch, view: View, height: Height, link: Link, parent_link: Link
 ) -> bytes:
-    """The leader of `view` proposes `link`."""
+    """Return the bytes that the leader of `view` signs to propose block hash `link`."""
     _whole(link, parent_link)
     return _PROPOSAL.pack(
         b"tallystick/proposal\0", chain, lane, epoch, view, height, link, parent_link
@@ -76,7 +79,11 @@ def view_change_message(
     cert_height: Height,
     link: Link,
 ) -> bytes:
-    """The sender left every view below `view`; its largest certificate is (kind, view, height, link), kind 0 for none."""
+    """Return the bytes that a validator signs to abandon all views below `view`.
+
+    `kind`, `cert_view`, `cert_height` and `link` describe its highest quorum certificate. `kind` is
+    0 if it has none.
+    """
     _whole(link)
     return _VIEW_CHANGE.pack(
         b"tallystick/view-change\0", chain, lane, epoch, view, kind, cert_view, cert_height, link
@@ -86,18 +93,20 @@ def view_change_message(
 def new_view_message(
     chain: int, lane: int, epoch: Epoch, view: View, changes_digest: bytes
 ) -> bytes:
-    """The leader of `view` opens it on the view-change messages whose digest is given."""
+    """Return the bytes that the new leader signs to start `view`, given the view changes'
+    digest.
+    """
     _whole(changes_digest)
     return _NEW_VIEW.pack(b"tallystick/new-view\0", chain, lane, epoch, view, changes_digest)
 
 
 def batch_digest(body_ids: Iterable[BodyId]) -> bytes:
-    """32 bytes that name a forwarded batch of transactions; what its holders sign with `held_message`."""
+    """Return the 32-byte digest of a forwarded transaction batch, as used in `held_message`."""
     return _BATCH.hash(b"".join(body_ids))
 
 
 def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
-    """The sender holds a durable copy of every transaction of a forwarded batch."""
+    """Return the bytes that a node signs to confirm that it stored a forwarded batch durably."""
     _whole(batch_digest)
     return _HELD.pack(b"tallystick/held\0", chain, lane, batch_digest)
 
@@ -105,15 +114,20 @@ def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
 def disagree_message(
     chain: int, lane: int, epoch: Epoch, view: View, height: Height, proposed: Link, own: Link
 ) -> bytes:
-    """The sender executed the proposed block and got another link (zeros: it could not be executed)."""
+    """Return the bytes that a validator signs when executing a proposal gives a different block
+    hash.
+
+    `own` is all zeros if the block could not be executed.
+    """
     _whole(proposed, own)
     return _DISAGREE.pack(b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed, own)
 
 
 def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: int) -> bytes:
-    """The sender's node knows `level` and means this by it; counts in blocks whose time is at most `until_ms`.
+    """Return the bytes that a validator signs to declare readiness for a protocol upgrade.
 
-    It names no epoch: the raise is checked against the members of its own time.
+    `meaning` is the level's digest. The statement is valid in blocks up to time `until_ms`. It has
+    no epoch, because the upgrade is checked against the validator set at the time of the upgrade.
     """
     _whole(meaning)
     return _READY.pack(b"tallystick/ready\0", chain, lane, level, meaning, until_ms)
@@ -122,9 +136,11 @@ def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: i
 def checkpoint_message(
     chain: int, lane: int, epoch: Epoch, height: Height, link: Link, history_root: bytes
 ) -> bytes:
-    """What stands at `height` is final, and `history_root` is over the links 0 … height (a tree of height + 1 leaves).
+    """Return the bytes that a validator signs with its BLS key for a checkpoint at `height`.
 
-    Signed with the checkpoint key, BLS12-381. It names no view, since the statement is the same whichever view made the block final.
+    The message states that the block is final and that `history_root` covers the block hashes at
+    heights 0 to `height` inclusive. It has no view, because it is the same whichever view finalized
+    the block.
     """
     _whole(link, history_root)
     return _CHECKPOINT.pack(

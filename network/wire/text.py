@@ -1,7 +1,8 @@
-"""Questions about text whose answers never change: which characters show, which are blank, which are capital letters.
+"""Character classification and text normalization that do not depend on the Python version.
 
-`str.isprintable`, `str.isspace` and their like follow the Unicode tables of the running Python, and those grow with its
-releases. Whatever is signed, hashed or judged asks here instead, or two members would judge the same bytes differently.
+`str.isprintable`, `str.isspace` and similar methods use the interpreter's Unicode tables, which
+change between releases. Code that signs, hashes or validates text must use this module instead, or
+validators could disagree about the same bytes.
 """
 
 from bisect import bisect_right
@@ -17,16 +18,21 @@ WHITE_SPACE: Final = frozenset(
 )
 
 UNSEEN: Final = frozenset("\u00ad\u061c\u200b\u200c\u200d\u200e\u200f\u2060\ufeff")
-"""Characters without a width of their own: soft hyphens, Persian half-spaces, marks of direction. People type them, and copy them along
-without knowing."""
+"""Invisible characters that users type or paste unknowingly.
+
+They include soft hyphens, Persian half-spaces and direction marks.
+"""
 
 TURNING: Final = frozenset("\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069")
-"""Characters that set the direction of all text after them, so also of what stands beside."""
+"""Bidirectional control characters, which can also change the direction of adjacent text."""
 
 
 @cache
 def _edges(stretches: str) -> tuple[int, ...]:
-    """Where ranges of code points begin and end. A code point is in a range if an odd number of edges is at or below it."""
+    """Parse code point ranges into a sorted tuple of boundaries.
+
+    A code point is in a range if an odd number of boundaries are less than or equal to it.
+    """
     edges: list[int] = []
     for stretch in stretches.split():
         first, _, last = stretch.partition("-")
@@ -35,33 +41,39 @@ def _edges(stretches: str) -> tuple[int, ...]:
 
 
 def is_printable(text: str) -> bool:
-    """True if every character shows or is a space."""
+    """Return whether every character of `text` is printable or a space."""
     edges = _edges(PRINTABLE)
     return all(bisect_right(edges, ord(letter)) % 2 for letter in text)
 
 
 def has_young_letters(text: str) -> bool:
-    """True if a character is younger than Unicode 14.0: release 0.1.0 on Python 3.11 does not call it printable."""
+    """Return whether `text` has a character that is newer than Unicode 14.0.
+
+    Release 0.1.0 on Python 3.11 treats such characters as non-printable.
+    """
     edges = _edges(YOUNG)
     return any(bisect_right(edges, ord(letter)) % 2 for letter in text)
 
 
 def is_name(text: str) -> bool:
-    """True if every character shows or is a space, with no space at an end: what people may be called by."""
+    """Return whether `text` is a valid name: printable, with no leading or trailing space."""
     return is_printable(text) and not text.startswith(" ") and not text.endswith(" ")
 
 
 def is_code(text: str) -> bool:
-    """True for one or more of A to Z and 0 to 9."""
+    """Return whether `text` is non-empty and contains only A to Z and 0 to 9."""
     return text != "" and _CODE.issuperset(text)
 
 
 def plain(text: str) -> str:
-    """The text in the one form in which references are compared and hashed: white space as single spaces, none at the ends, letters and
-    their accents composed, wide and narrow forms as the usual ones (NFKC), without `UNSEEN` and `TURNING`.
+    """Normalize a payment reference for comparison and hashing.
 
-    Python's table may be asked for this: Unicode never changes the normal form of a character that is assigned. Callers refuse those that
-    are not assigned in every Python that we run under (`has_young_letters`).
+    Removes invisible and bidirectional control characters, applies NFKC, collapses whitespace to
+    single spaces and trims both ends.
+
+    Python's own table is safe here, because Unicode never changes the normal form of an assigned
+    character. Callers reject characters that are not assigned in every supported Python version
+    (see `has_young_letters`).
     """
     if text.isascii() and WHITE_SPACE.isdisjoint(text):
         return text
@@ -71,12 +83,14 @@ def plain(text: str) -> str:
 
 
 def trimmed(text: str) -> str:
-    """The text without white space at its ends."""
+    """Return `text` without leading and trailing whitespace."""
     return text.strip(_BLANKS)
 
 
 def small(text: str) -> str:
-    """The text with A to Z as a to z, and nothing else changed."""
+    """Return `text` with ASCII letters converted to lowercase and all other characters
+    unchanged.
+    """
     return text.translate(_SMALL)
 
 

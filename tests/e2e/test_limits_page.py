@@ -42,7 +42,7 @@ def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
     run(network, "issue", payer, "50000", "USD", *governor)
     for amount in ("8000", "10"):
         run(network, "pay", payee, amount, "USD", *alder)
-    assert "does not have this kind" in _refused(network, "limits.toml", page)
+    assert "does not support this transaction type" in _refused(network, "limits.toml", page)
     run(network, "network", "level", "raise", "2", *governor)
     network.start(BOOKS)
     network.wait_ready(BOOKS)

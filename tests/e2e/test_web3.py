@@ -132,7 +132,7 @@ def test_an_asset_reads_as_an_erc20_contract(bank: Web3) -> None:
     assert functions.totalSupply().call() >= 10_000_00
     assert functions.allowance(own, own).call() == 0
     assert bank.eth.get_code(bank.provider.assets["USD"])  # type: ignore[attr-defined]
-    with pytest.raises(ContractLogicError, match="its owner signs each payment"):
+    with pytest.raises(ContractLogicError, match="owner must sign each payment"):
         functions.approve(own, 1).transact()
 
 
@@ -156,7 +156,7 @@ def test_what_would_be_rejected_says_why_when_it_is_estimated(
         transfer(payee, 10**12).transact()
     with pytest.raises(ContractLogicError, match="No account has the address 0x1111"):
         transfer("0x" + "11" * 20, 1).transact()
-    with pytest.raises(ContractLogicError, match="no coin of its own"):
+    with pytest.raises(ContractLogicError, match="no native coin"):
         bank.eth.send_transaction({"to": payee, "value": 1})  # type: ignore[typeddict-item]
 
 
@@ -261,7 +261,9 @@ def test_raw_transactions_are_answered_with_the_ways_that_work(bank: Web3) -> No
     signed = account.sign_transaction(
         {"to": account.address, "value": 0, "gas": 21000, "gasPrice": 0, "nonce": 0, "chainId": 1}
     )
-    with pytest.raises(Web3RPCError, match=r"tallystick\.web3\.Provider, or sign on the page"):
+    with pytest.raises(
+        Web3RPCError, match=r"tallystick\.web3\.Provider, or sign on the `pay` page"
+    ):
         bank.eth.send_raw_transaction(signed.raw_transaction)
 
 

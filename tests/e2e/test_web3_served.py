@@ -125,9 +125,9 @@ def test_every_method_that_libraries_and_wallets_call_is_answered(door: Door, pa
     assert usd.functions.balanceOf(payee).call() >= 5
     assert usd.functions.balanceOf(payee).call(block_identifier=receipt["blockNumber"] - 1) == 0
     assert usd.functions.transfer(payee, 1).estimate_gas() == 21000
-    with pytest.raises(Web3RPCError, match="sign on the page"):
+    with pytest.raises(Web3RPCError, match="sign on the `pay` page"):
         w3.eth.send_raw_transaction("0x00")  # type: ignore[arg-type]
-    with pytest.raises((MethodUnavailable, Web3RPCError), match="is not offered here"):
+    with pytest.raises((MethodUnavailable, Web3RPCError), match="is not supported"):
         w3.manager.request_blocking(RPCEndpoint("eth_getProof"), [])
 
 

@@ -33,7 +33,7 @@ def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     real = verdict.expect
 
     def expect(condition: bool, sentence: str) -> None:
-        real(condition or sentence.startswith("something may stand"), sentence)
+        real(condition or sentence.startswith("the two neighbouring entries"), sentence)
 
     patch.setattr("tallystick.network.proofs.absence.expect", expect)
 

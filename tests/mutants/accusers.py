@@ -143,7 +143,7 @@ def one_statement_twice_convicts(patch: pytest.MonkeyPatch) -> None:
         try:
             honest(found, *rest)
         except Refused as refused:
-            if "do not differ" not in refused.detail:
+            if "are identical" not in refused.detail:
                 raise
 
     patch.setattr(evidence, "check_evidence", check_evidence)

@@ -80,7 +80,7 @@ def test_among_new_ones_each_is_told_as_it_stands(stage: Stage) -> None:
     ]
     assert (
         reply.document["results"][2]["detail"]
-        == "The quota is spent. Hand in the same bytes again."
+        == "The quota has been exceeded. Hand in the same bytes again."
     )
 
 

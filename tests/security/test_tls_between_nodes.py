@@ -309,8 +309,8 @@ async def test_an_expired_certificate_is_as_good_as_its_pinned_key(stage: Stage)
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"genesis_hash": bytes(32)}, "you are on chain 77 (genesis 0000000000000000)"),
-        ({"version": PROTOCOL_VERSION + 1}, "we speak protocol version"),
+        ({"genesis_hash": bytes(32)}, "your node is on chain 77 (genesis 0000000000000000)"),
+        ({"version": PROTOCOL_VERSION + 1}, "protocol version mismatch"),
         ({"node": NodeId(3)}, "your TLS key is pinned for node 1"),
     ],
 )
@@ -480,7 +480,7 @@ async def test_frames_of_one_turn_leave_as_one_message(stage: Stage) -> None:
 @pytest.mark.parametrize(
     ("spoilt", "why"),
     [
-        ({"tls_key_hash": bytes(32)}, "pinned is 0000000000000000"),
+        ({"tls_key_hash": bytes(32)}, "the pinned key is 0000000000000000"),
         ({"certificate_pem": "not a certificate"}, "cannot be read"),
         ({"certificate_pem": ""}, "cannot be read"),
     ],
@@ -608,7 +608,7 @@ def test_a_key_is_private_and_never_overwritten(tmp_path: Path) -> None:
     assert key.stat().st_mode & 0o777 == 0o600
     assert spki_hash(certificate.read_bytes()) == hash_
     before = key.read_bytes()
-    with pytest.raises(OperationalError, match="never overwritten"):
+    with pytest.raises(OperationalError, match="refusing to overwrite"):
         make_identity("bank-a", key, certificate)
     assert key.read_bytes() == before
 
@@ -625,7 +625,7 @@ def _renewed(files: Identity) -> bytes:
 
 @pytest.mark.parametrize(
     ("certificate", "why"),
-    [(True, "has it the certificate that we use now"), (False, "refuses our key")],
+    [(True, "has this node's current certificate"), (False, "rejected this node's key")],
 )
 async def test_why_a_peer_refuses_us_is_logged_once(
     stage: Stage, certificate: bool, why: str

@@ -90,9 +90,7 @@ def test_a_refusal_shows_the_last_four_digits_and_the_way_out() -> None:
     refuse_card_numbers(["Rent for May", "INV4111111111111111"], "a note")
     with pytest.raises(Refused) as refused:
         refuse_card_numbers(["Rent for May", "my card is 4111 1111 1111 1111"], "a note")
-    assert refused.value.detail.startswith(
-        "a note must not hold the number of a payment card (…1111)"
-    )
+    assert refused.value.detail.startswith("a note must not contain a payment card number (…1111)")
     assert "4111" not in refused.value.detail
 
 

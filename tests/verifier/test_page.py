@@ -150,7 +150,7 @@ def test_a_payment_that_was_never_ordered_is_proven_so(opened: tuple[Page, Seen]
     drop(tab, "receipt", FORMATS["absence"]["file"].encode())
     assert said(tab) == "VERIFIED, assurance BFT: never ordered, and never can be"
     last = tab.locator("#checks li").last.inner_text()
-    assert "the digest's place is between entries 1 and 2 of 5, empty" in last
+    assert "the digest is absent: it would sort between entries 1 and 2 of 5" in last
     assert "no room for the payment" in last
     line = msgspec.json.format(FORMATS["absence"]["file"].encode(), indent=-1)
     drop(tab, "receipt", line)  # as the command, which takes a receipt on one line and no absence

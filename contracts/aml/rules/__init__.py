@@ -1,1 +1,4 @@
-"""The AML rules as code, by what they look at: `amounts` (R01, R02), `totals` (R04), `scores` (R28). Their limits are data in the ledger, see `rule_set`."""
+"""Implementations of the AML rules: single amounts (R01, R02), totals (R04), fraud scores (R28).
+
+The limits are ledger data; see `tallystick.contracts.aml.rule_set`.
+"""

@@ -1,4 +1,4 @@
-"""Rules that look at one payment alone. Today these are R01, the cap per payment, and R02, up to which amount people decide."""
+"""AML rules on the amount of a single payment: the cap (R01) and the manual review limit (R02)."""
 
 from typing import Final
 
@@ -12,14 +12,18 @@ R02: Final = 2
 
 
 class PaymentCap(Struct, frozen=True, gc=False):
-    """R01: one payment of this asset from an account of this tier is at most `limit_minor`."""
+    """Rule R01: the maximum amount of a single payment, for one asset and tier."""
 
     version: int
     limit_minor: int
 
 
 def payment_cap(rule: PaymentCap | None, amount_minor: int) -> Finding:
-    """Return REJECT for an amount above the cap, ALLOW up to it, HOLD if no cap is set. Headroom: cap less amount."""
+    """Check an amount against the per-payment cap (R01).
+
+    The outcome is ALLOW up to the cap, REJECT above it, and HOLD if no cap is set. The headroom is
+    the cap minus the amount.
+    """
     if rule is None:
         return Finding(R01, MISSING_VERSION, HOLD, amount_minor, 0, 0)
     limit = rule.limit_minor
@@ -29,14 +33,18 @@ def payment_cap(rule: PaymentCap | None, amount_minor: int) -> Finding:
 
 
 class FourEyes(Struct, frozen=True, gc=False):
-    """R02: a person may let one payment go to which other rules object, if it is at most `limit_minor`."""
+    """Rule R02: the largest payment that a reviewer may release after it fails another rule."""
 
     version: int
     limit_minor: int
 
 
 def four_eyes(rule: FourEyes, amount_minor: int) -> Finding:
-    """Return HOLD for an amount about which a person may decide, REJECT above it. Headroom: limit less amount."""
+    """Check an amount against the manual review limit (R02).
+
+    The outcome is HOLD up to the limit and REJECT above it. The headroom is the limit minus the
+    amount.
+    """
     left = rule.limit_minor - amount_minor
     outcome = HOLD if left >= 0 else REJECT
     return Finding(R02, rule.version, outcome, amount_minor, rule.limit_minor, max(0, left))

@@ -1,7 +1,8 @@
-"""R28: what an approved service says about how likely a payment is fraud.
+"""AML rule R28, which acts on the fraud score that an approved service assigns to a payment.
 
-The service's word stands on the ledger before the payment (`contracts.attesting`), in whole basis points, so that every node reads the same.
-A score is noted, or has a person look. It never rejects a payment.
+The service records the score on the ledger before the payment is ordered (see
+`tallystick.contracts.attesting`). Scores are whole basis points, so every node reads the same
+value. A score can cause a report or a manual review, but never a rejection.
 """
 
 from typing import Final
@@ -15,20 +16,22 @@ from tallystick.network.proofs.receipts import Finding
 R28: Final = 28
 
 NO_SCORE: Final = SCORE_MAX + 1
-"""What a finding observes where no service has spoken, or too long ago."""
+"""The observed value in a finding when the score is missing or has expired."""
 
 
 class ScoreLimit(Struct, frozen=True, gc=False):
-    """One version of R28."""
+    """One version of the fraud score rule (R28)."""
 
     version: int
     rule: ScoreRule
 
 
 def fraud_score(limit: ScoreLimit, score: int | None, people_decide: bool) -> Finding:
-    """Return HOLD where the rule wants a person to look, REPORT where it only notes a high score, else ALLOW. Headroom: basis points up to a high score.
+    """Evaluate a payment's fraud score against rule R28.
 
-    `people_decide`: whether a person may decide about so much. If none may, HOLD becomes REPORT.
+    The outcome is HOLD if the rule requires a review, REPORT if it only records a high score, and
+    ALLOW otherwise. The headroom is the distance to the threshold in basis points. If
+    `people_decide` is False, the amount is not eligible for review and HOLD becomes REPORT.
     """
     rule = limit.rule
     if score is None:

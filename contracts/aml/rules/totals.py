@@ -1,6 +1,7 @@
-"""Rules that look at a sum over time, this payment included. Today that is R04, the limit for 24 hours.
+"""AML rules on the total sent over a period. The only such rule is the 24-hour limit (R04).
 
-Not here: what an account may still send (`aml.remaining`), how its sums are kept (`aml.windows`).
+The total includes the current payment. `tallystick.contracts.aml.windows` maintains the totals, and
+`tallystick.contracts.aml.remaining` computes the remaining allowance.
 """
 
 from typing import Final
@@ -15,17 +16,19 @@ R04: Final = 4
 
 
 class RollingTotal(Struct, frozen=True, gc=False):
-    """R04: within 24 hours, an account of this tier sends at most `limit_minor` of this asset."""
+    """Rule R04: the maximum that an account may send in 24 hours, for one asset and tier."""
 
     version: int
     limit_minor: int
 
 
 def rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor: int) -> Finding:
-    """Return ALLOW if this payment keeps the debtor's sum within the limit, HOLD if it does not or if no limit is set.
+    """Check a payment against the payer's 24-hour limit (R04).
 
-    Headroom: what the debtor may still send, after this payment if it is allowed, without it if not. `sent_minor`: what it sent before.
-    The comparison is exact; the finding shows at most 2**63 - 1.
+    The outcome is ALLOW if the total stays within the limit, and HOLD if it does not or no limit is
+    set. `sent_minor` is the total before this payment. The headroom is what the payer can still
+    send; it accounts for this payment only if the payment is allowed. The comparison is exact, but
+    the reported total saturates at 2**63 - 1.
     """
     observed = sent_minor + amount_minor
     if rule is None:

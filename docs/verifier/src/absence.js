@@ -30,10 +30,10 @@ export function absenceSteps(absence, network) {
 }
 
 function checkTransaction({ version, transaction }, { chain, genesis }) {
-  expect(version === 1n, `absence version ${version} is not known`);
+  expect(version === 1n, `non-inclusion proof version ${version} is not supported`);
   expect(transaction.chain === chain, "the transaction is for another network");
   expect(transaction.lane === genesis.lane, "the transaction is for another lane");
-  expect(transaction.witnesses.length === 0, "the transaction carries signatures, which nothing here covers");
+  expect(transaction.witnesses.length === 0, "the transaction in a non-inclusion proof must not contain signatures");
   const fault = fieldFault(transaction);
   expect(fault === null, fault);
   return "the transaction's bytes are canonical and for this network";
@@ -41,40 +41,40 @@ function checkTransaction({ version, transaction }, { chain, genesis }) {
 
 function checkIdentity(transaction, digest, { separator }) {
   const own = equal(digestOf(separator, transaction), digest);
-  expect(own, "the absence is about another digest than its transaction's");
-  return `digest ${toHex(digest)} covers its deadline: it could be ordered until ${transaction.valid_until_ms} only`;
+  expect(own, "the proof's digest does not match its transaction");
+  return `digest ${toHex(digest)} covers the deadline, so the transaction could be ordered only until ${transaction.valid_until_ms}`;
 }
 
 function checkClosed({ mark, mark_proof: proof }, root, start) {
   const held = holds(root, ascii("windows"), WINDOWS_MARK.encode(mark), proof);
-  expect(held, "the proof does not lead from the mark of windows to the state root");
-  expect(start < mark.oldest_ms, "the window of the deadline was not closed yet");
-  return `every window before ${mark.oldest_ms} is closed, and so is the deadline's, from ${start}`;
+  expect(held, "the proof of the closed expiry windows does not match the state root");
+  expect(start < mark.oldest_ms, "the deadline's expiry window was not closed yet");
+  return `all expiry windows before ${mark.oldest_ms} are closed, including the deadline's, which starts at ${start}`;
 }
 
 function checkWindow({ window, window_proof: proof }, root, start) {
   const value = window === null ? null : CLOSED_WINDOW.encode(window);
   const held = holds(root, concat(ascii("window/"), bigEndian(start, 8)), value, proof);
-  expect(held, "the proof does not lead from this window's record to the state root");
-  if (window === null) return "the window has no record: nothing was ever consumed in it";
-  return `the window holds ${window.count} entries under root ${toHex(window.root)}`;
+  expect(held, "the proof of the expiry window's record does not match the state root");
+  if (window === null) return "the expiry window has no record, so no transaction was ordered in it";
+  return `the expiry window has ${window.count} entries under root ${toHex(window.root)}`;
 }
 
 function checkAbsent({ window, before, after }, place) {
   if (window === null) {
-    expect(before === null && after === null, "an empty window has no entries to show");
-    return "nothing stands there, and nothing ever can";
+    expect(before === null && after === null, "the proof lists entries for an empty expiry window");
+    return "the expiry window is empty and closed";
   }
   const first = before === null ? 0n : before.index + 1n;
   const last = after === null ? window.count : after.index;
-  expect(first === last, "something may stand between the two neighbours");
+  expect(first === last, "the two neighbouring entries are not adjacent");
   for (const neighbour of [before, after].filter((each) => each !== null)) {
     const { index, entry, path } = neighbour;
     const stands = verifyInclusion(leafHash(entry), index, window.count, path, window.root);
-    expect(stands, "a neighbour does not stand where it is said to");
+    expect(stands, "the Merkle path of a neighbouring entry is invalid");
   }
   const below = before === null || compare(before.entry, place) < 0;
   const above = after === null || compare(after.entry.subarray(0, NAME_BYTES), place.subarray(0, NAME_BYTES)) > 0;
-  expect(below && above, "the digest's place is not between the neighbours");
-  return `the digest's place is between entries ${first - 1n} and ${last} of ${window.count}, empty`;
+  expect(below && above, "the digest does not sort between the two neighbouring entries");
+  return `the digest is absent: it would sort between entries ${first - 1n} and ${last} of ${window.count}`;
 }

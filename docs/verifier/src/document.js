@@ -29,11 +29,11 @@ export function proofFromBytes(data, kind) {
   const format = `tallystick/${kind}`;
   bounded(data, RECEIPT_BYTES_MAX);
   if (data.reduce((count, byte) => count + (byte === 0x5b || byte === 0x7b ? 1 : 0), 0) > OPENINGS_MAX) {
-    throw malformed("the file opens more objects than a receipt has");
+    throw malformed("the file contains too many JSON objects and arrays for a receipt");
   }
   const document = parse(data);
   if (!(document instanceof Map) || document.get("format") !== format) {
-    throw malformed(`the document is not a ${format}`);
+    throw malformed(`the document's format is not ${format}`);
   }
   const fields = new Map(document);
   fields.delete("format");
@@ -46,7 +46,7 @@ export function proofFromBytes(data, kind) {
   const proof = form.read(fields, false);
   const written = new Map([["format", format], ...form.write(proof, false)]);
   if (`${write(written, 2)}\n` !== textOf(data)) {
-    throw new Refused("NON_CANONICAL", `the file is not the one text of its ${kind}`);
+    throw new Refused("NON_CANONICAL", `the ${kind === "receipt" ? "receipt" : "proof"} file is not in canonical form; it may have been edited or reformatted`);
   }
   return proof;
 }
@@ -78,7 +78,7 @@ function readable(data, type, bytesMax) {
   bounded(data, bytesMax);
   const value = type.read(parse(data), true);
   if (minified(textOf(data)) !== write(type.write(value, true), 0)) {
-    throw new Refused("NON_CANONICAL", "a key stands twice or out of order, or a text is escaped");
+    throw new Refused("NON_CANONICAL", "the JSON has duplicate or reordered keys, or unnecessary escapes");
   }
   return value;
 }
@@ -96,7 +96,7 @@ function readTransaction(json) {
   fields.delete("kind");
   if (fields.has("bytes")) return readLater(fields.get("bytes"));
   if (typeof kind !== "string" || !Object.hasOwn(TRANSACTIONS, kind)) {
-    throw malformed("transaction: the kind is not known");
+    throw malformed("transaction: unknown kind");
   }
   return { kind, ...TRANSACTIONS[kind].read(fields, false) };
 }
@@ -105,7 +105,7 @@ function readTransaction(json) {
 function readLater(hex) {
   const raw = BYTES.read(hex, false, "transaction");
   const number = BigInt(raw[raw[0] === 0xdc ? 3 : 1] ?? 0);
-  if (number <= KINDS_NAMED || number >= 128n) throw malformed("transaction: the kind is not known");
+  if (number <= KINDS_NAMED || number >= 128n) throw malformed("transaction: unknown kind");
   return { kind: number, bytes: raw };
 }
 
@@ -118,7 +118,7 @@ function writeTransaction(transaction) {
 
 function same(written, document) {
   if (write(sorted(written), 0) !== write(sorted(document), 0)) {
-    throw new Refused("NON_CANONICAL", "the document is not the one form of its value");
+    throw new Refused("NON_CANONICAL", "the document is not in canonical form");
   }
 }
 

@@ -33,9 +33,9 @@ function keysFault(keys, threshold) {
 }
 
 function appointmentFault({ deciders, two_above: above }) {
-  if (!ascending(deciders, compare)) return "deciders must ascend, each once";
+  if (!ascending(deciders, compare)) return "deciders must be unique and sorted in ascending order";
   const order = (left, right) => (left.asset < right.asset ? -1 : 1);
-  return ascending(above, order) ? null : "two_above must ascend by asset, each once";
+  return ascending(above, order) ? null : "two_above must be sorted by asset, with no duplicates";
 }
 
 function membersFault({ leaving, joining, spares, checkpoint_keys: keys }) {
@@ -56,12 +56,12 @@ function membersFault({ leaving, joining, spares, checkpoint_keys: keys }) {
 function checkpointKeysFault(keys, joining) {
   const each = keys.length === joining.length && keys.every(({ member }, at) => member === joining[at]);
   if (keys.length === 0 || each) return null;
-  return "the checkpoint keys are not one for each member that joins, in their order";
+  return "there must be exactly one checkpoint key per joining validator, in the same order";
 }
 
 function readyFault(members) {
   const good = ascending(members, (left, right) => (left < right ? -1 : 1));
-  return good ? null : "the members that are ready must ascend, each once";
+  return good ? null : "readiness statements must be sorted by validator id, with no duplicates";
 }
 
 function ascending(items, order) {

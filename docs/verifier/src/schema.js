@@ -28,7 +28,7 @@ export function minor(low, high) {
   const plain = int(low, high);
   const read = (json, readable, where) => {
     if (readable) return plain.within(json, where);
-    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformed(`${where}: not a decimal number`);
+    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformed(`${where}: expected a decimal string`);
     return plain.within(BigInt(json), where);
   };
   return { read, write: (value, readable) => (readable ? value : value.toString()), encode: integer };
@@ -80,7 +80,7 @@ export function named(numbers, later = null) {
   const names = new Map(Array.from(numbers, ([name, number]) => [number, name]));
   const read = (json, readable, where) => {
     if (!readable && later !== null && typeof json === "bigint") return later.read(json, readable, where);
-    if (!(readable ? names : numbers).has(json)) throw malformed(`${where}: not a known name`);
+    if (!(readable ? names : numbers).has(json)) throw malformed(`${where}: unknown name`);
     return readable ? names.get(json) : json;
   };
   const write = (name, readable) => (readable ? numbers.get(name) : name);

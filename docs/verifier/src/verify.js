@@ -52,10 +52,10 @@ export const verifyAbsence = (absence, network) =>
 /** The same of what stood under one key of the state after a block, or that nothing did. */
 export function verifyRecord({ key, value, blind, state, block }, network) {
   function stands() {
-    expect(value !== null || blind.every((byte) => byte === 0), "a record that is not there hides nothing");
+    expect(value !== null || blind.every((byte) => byte === 0), "the blinding value must be zero for a record that does not exist");
     const held = holds(block.result.state_root, key, value, state, blind);
-    expect(held, "the proof does not lead from this record to the state root");
-    const what = value === null ? "holds no such record" : "holds exactly this record";
+    expect(held, "the proof of this record does not match the state root");
+    const what = value === null ? "contains no such record" : "contains exactly this record";
     return `the state after height ${block.header.height} ${what}`;
   }
   return verdictOn(block, network, [["state", stands]]);
@@ -96,7 +96,7 @@ function blockSteps(block, network) {
     for (const step of block.epochs) {
       const { header, result, certificate } = step;
       checkHeader(header, network, members);
-      expect(header.height > closed, `epoch ${members.epoch} closes before it begins`);
+      expect(header.height > closed, `the last block of epoch ${members.epoch} is not after the end of the previous epoch`);
       closed = header.height;
       const named = equal(result.next_epoch, tagged("members", EPOCH_MEMBERS.encode(step.members)));
       expect(

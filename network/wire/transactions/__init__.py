@@ -1,8 +1,9 @@
-"""All kinds of transaction, and the fields of each.
+"""The transaction types and their fields.
 
-A transaction is encoded as a msgpack array: the kind's number, the envelope, the kind's own fields, the witnesses. Signed is the
-EIP-712 digest (`eip712`) over everything but the witnesses and the chain, which is in the digest's domain. Not here: who may do
-what, and whether money is there (`contracts`).
+A transaction is encoded as a MessagePack array of its type number, the envelope, its own fields and
+its signatures (`witnesses`). The sender signs the EIP-712 digest
+(`tallystick.network.wire.eip712`), which covers every field except the signatures; the chain is
+part of the EIP-712 domain. Permissions and balances are checked in `tallystick.contracts`.
 """
 
 from enum import IntEnum
@@ -23,7 +24,7 @@ SignatureBytes = Annotated[bytes, Meta(min_length=64, max_length=64)]
 AssetCode = Annotated[
     str, Meta(min_length=3, max_length=bounds.ASSET_CODE_LENGTH_MAX, pattern=r"\A[A-Z][A-Z0-9]+\Z")
 ]
-"""`\\Z`, since `$` would also let a final newline pass."""
+"""An asset code. The pattern ends in `\\\\Z`, because `$` would allow a trailing newline."""
 Amount = Annotated[int, Meta(ge=1, le=bounds.AMOUNT_MINOR_MAX)]
 TimeMs = Annotated[int, Meta(ge=0, le=bounds.TIME_MS_MAX)]
 Chain = Annotated[int, Meta(ge=1, lt=2**52)]
@@ -32,11 +33,11 @@ Height = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 MemberId = Annotated[NodeId, Meta(ge=0, le=bounds.MEMBER_ID_MAX)]
 
 SUITE_SECP256K1_EIP712 = 0
-"""64-byte r‖s over the EIP-712 digest, low s, verified against a 33-byte compressed key."""
+"""The signature suite for a 64-byte low-s r‖s over the EIP-712 digest, with a compressed key."""
 
 
 class Witness(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One signature and the key that it is verified against."""
+    """A signature on a transaction, with the public key that verifies it."""
 
     suite: Annotated[int, Meta(ge=0, lt=256)]
     key: KeyBytes
@@ -47,34 +48,37 @@ Witnesses = Annotated[tuple[Witness, ...], Meta(max_length=bounds.WITNESSES_PARS
 
 
 class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What every kind of transaction begins with. Each ends with its witnesses."""
+    """The fields that every transaction starts with. Every transaction ends with `witnesses`."""
 
     chain: Chain
-    """The network, see `genesis.chain_of`."""
+    """The network's chain id; see `tallystick.network.wire.genesis.chain_of`."""
     lane: Lane
     account: Bytes20
-    """Who sends it, and whose keys sign."""
+    """The sending account, whose keys sign the transaction."""
     id: IdBytes
-    """The account's own name for it."""
+    """The idempotency key, chosen by the sender and unique per account."""
     valid_until_ms: TimeMs
-    """May be ordered only in a block whose time is at most this."""
+    """The latest block time at which the transaction can be ordered."""
     payload_root: Bytes32
-    """Commitment to what stays off the ledger, such as the ISO 20022 message; zeros for none."""
+    """A commitment to off-ledger data, such as an ISO 20022 message. All zeros if there is none."""
 
 
 class OpenAccount(Envelope, frozen=True, tag=1):
-    """Opens an account of a participant, whose root account sends it. The ledger assigns the new account's id."""
+    """A transaction that opens an account, sent by a participant's root account.
+
+    The ledger assigns the new account's id.
+    """
 
     keys: Annotated[tuple[KeyBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1, le=bounds.SIGNATURES_MAX)]
     tier: Annotated[int, Meta(ge=0, le=3)]
     seed: Bytes16
-    """16 random bytes that blind the account's leaf in proofs about its neighbours."""
+    """16 random bytes that blind the account's leaf in state proofs for neighbouring accounts."""
     witnesses: Witnesses = ()
 
 
 class Issue(Envelope, frozen=True, tag=2):
-    """Creates an amount of an asset in an account. The asset's issuer sends it."""
+    """A transaction in which an asset's issuer creates new units and credits them to an account."""
 
     creditor: Bytes20
     asset: AssetCode
@@ -83,137 +87,162 @@ class Issue(Envelope, frozen=True, tag=2):
 
 
 class Transfer(Envelope, frozen=True, tag=3):
-    """A payment from `account` to `creditor`."""
+    """A payment from `account` to `creditor` that gets its final outcome immediately."""
 
     creditor: Bytes20
     asset: AssetCode
     amount_minor: Amount
     settle_by_ms: TimeMs = 0
-    """If not 0, it settles only in a block whose time is at most this."""
+    """The latest block time at which the payment can settle, or 0 for no such deadline."""
     witnesses: Witnesses = ()
 
 
 class ChangeMembers(Envelope, frozen=True, tag=4):
-    """Changes the members from the next epoch on, and approves spare ids. The governor's root account sends it."""
+    """A transaction in which the governor changes the next epoch's validators and approves spare
+    ids.
+    """
 
     leaving: Annotated[tuple[MemberId, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """Ascending."""
+    """The ids of the validators to remove, in ascending order."""
     joining: Annotated[tuple[MemberEntry, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """By ascending id."""
+    """The validators to add, sorted by id."""
     spares: Annotated[tuple[SpareEntry, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
-    """By ascending id; added to those that wait."""
+    """The spare ids to approve in addition to the existing ones, sorted by id."""
     checkpoint_keys: Annotated[
         tuple[CheckpointKey, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)
     ] = ()
-    """One for each that joins, in their order; none is needed in a network without checkpoints."""
+    """One key per joining validator, in the same order. Not needed in a network without
+    checkpoints.
+    """
     witnesses: Witnesses = ()
 
 
 class ActivateSpare(Envelope, frozen=True, tag=5):
-    """Puts a spare id with new keys in a member's place, without a vote. The root account of the member's participant sends it."""
+    """A transaction that replaces a validator with a spare id and new keys, without a vote.
+
+    It is sent by the root account of the validator's participant.
+    """
 
     member: MemberId
-    """The id that is void from the next epoch on, for ever."""
+    """The validator id to retire permanently, from the next epoch."""
     spare: MemberId
     vote_key: Bytes32
     tls_key_hash: Bytes32
     checkpoint_keys: Annotated[tuple[CheckpointKey, ...], Meta(max_length=1)] = ()
-    """The spare's own; not needed in a network without checkpoints."""
+    """The spare's checkpoint key. Not needed in a network without checkpoints."""
     witnesses: Witnesses = ()
 
 
 class ReplaceKeys(Envelope, frozen=True, tag=6):
-    """Replaces the keys of an account from the next transaction on. The account itself sends it, or its participant's root account."""
+    """A transaction that replaces an account's keys, effective from the next transaction.
+
+    It is sent by the account itself or by its participant's root account.
+    """
 
     holder: Bytes20
-    """The account that gets the keys."""
+    """The account whose keys are replaced."""
     keys: Annotated[tuple[KeyBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1, le=bounds.SIGNATURES_MAX)]
     witnesses: Witnesses = ()
 
 
 class Ready(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A member's word that its node knows a level, and means by it what the raise names (`signing.ready_message`)."""
+    """A validator's signed statement that its node supports a protocol level.
+
+    The signed bytes are defined by `tallystick.network.wire.signing.ready_message`.
+    """
 
     member: MemberId
     until_ms: TimeMs
-    """It counts in blocks whose time is at most this."""
+    """The latest block time at which the statement is valid."""
     signature: SignatureBytes
-    """By the member's vote key, Ed25519."""
+    """The Ed25519 signature by the validator's vote key."""
 
 
 class RaiseLevel(Envelope, frozen=True, tag=7):
-    """Raises the network's level by one, from the next block on. The governor's root account sends it, and it stands alone in its block."""
+    """A transaction in which the governor upgrades the network to the next protocol level.
+
+    It must be the only transaction in its block, and takes effect from the next block.
+    """
 
     level: Annotated[int, Meta(ge=2, lt=2**16)]
-    """The new level."""
+    """The new protocol level."""
     meaning: Bytes32
-    """What the new level means, in full (`contracts.levels`): releases that differ about it cannot both be ready."""
+    """The digest of the level's definition (see `tallystick.contracts.levels`).
+
+    Releases that define the level differently cannot both be ready for it.
+    """
     ready: Annotated[tuple[Ready, ...], Meta(max_length=bounds.MEMBERS_MAX)]
-    """By ascending member."""
+    """The validators' readiness statements, sorted by validator id."""
     witnesses: Witnesses = ()
 
 
 class NewLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An AML limit as it shall be, for accounts of one tier and one asset."""
+    """A new value for an AML limit, for one asset and tier."""
 
     rule: Annotated[int, Meta(ge=1, le=30)]
     asset: AssetCode
     tier: Annotated[int, Meta(ge=0, le=3)]
     limit_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
     from_height: Height
-    """It holds in blocks from this height on, or from the next block on if that has come already."""
+    """The height from which the limit applies. If that has passed, it applies from the next
+    block.
+    """
     replaces: Bytes32
-    """The digest of the limit that it replaces (`network.proofs.governed`); zeros if none was set."""
+    """The digest of the current limit (see `tallystick.network.proofs.governed`), or zeros if none
+    is set.
+    """
 
 
 class NewTier(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An account's tier as it shall be, from the next transaction on."""
+    """A new tier for an account, effective from the next transaction."""
 
     holder: Bytes20
-    """The account that gets the tier."""
+    """The account whose tier changes."""
     tier: Annotated[int, Meta(ge=0, le=3)]
     replaces: Bytes32
 
 
 class NewAsset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An asset that the ledger does not have yet. Its decimal places follow from its code (`money.decimals_of`)."""
+    """An asset to add to the ledger. `decimals_of` derives its decimal places from its code."""
 
     code: AssetCode
     issuer: Annotated[int, Meta(ge=0, lt=2**32)]
-    """The participant whose root account may issue."""
+    """The participant whose root account may issue the asset."""
     supply_cap_minor: Amount
 
 
 class NewRole(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Who shall hold a role, from the next transaction on."""
+    """An assignment of a role to an account, effective from the next transaction."""
 
     role: Annotated[str, Meta(max_length=24, pattern=r"\A[a-z]+(-[a-z]+)*\Z")]
     holder: Bytes20
     after_ms: TimeMs
-    """Of the successor: how long the governor must have given no sign of life. 0 for every other role."""
+    """For the successor role, how long the governor must be inactive before a takeover. Otherwise
+    0.
+    """
     replaces: Bytes32
 
 
 class Change(Envelope, frozen=True, tag=8):
-    """Changes what people may decide while the network runs: all of it or nothing. Whoever holds the role for it sends it.
+    """A transaction that atomically changes AML limits, account tiers, assets and roles.
 
-    Empty lists are a sign of life of the governor.
+    The sender must hold the required roles. An empty change is a heartbeat from the governor.
     """
 
     limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]
-    """By ascending rule, asset and tier."""
+    """The new limits, sorted by rule, asset and tier."""
     tiers: Annotated[tuple[NewTier, ...], Meta(max_length=bounds.TIERS_CHANGED_MAX)]
-    """By ascending account."""
+    """The new tiers, sorted by account."""
     assets: Annotated[tuple[NewAsset, ...], Meta(max_length=bounds.ASSETS_ADDED_MAX)]
-    """By ascending code. Limits for each stand in the same change."""
+    """The new assets, sorted by code. Their limits must be in the same change."""
     roles: Annotated[tuple[NewRole, ...], Meta(max_length=bounds.ROLES_CHANGED_MAX)]
-    """By ascending name."""
+    """The role assignments, sorted by role name."""
     witnesses: Witnesses = ()
 
 
 class Priority(IntEnum):
-    """In which order payments of one bank settle when there is too little money for all."""
+    """The order in which a bank's payments settle when funds do not cover all of them."""
 
     NORMAL = 0
     HIGH = 1
@@ -221,9 +250,10 @@ class Priority(IntEnum):
 
 
 class Payment(Envelope, frozen=True, tag=9):
-    """As a Transfer, but it may wait until `valid_until_ms`, with its money set aside: a rule may ask a person about it.
+    """A payment that can be held for manual review until `valid_until_ms`, with its funds reserved.
 
-    What only the payer's bank and its rules need (customer, country, purpose) is no part of it: the payee's receipt and every member hold these bytes.
+    Otherwise it behaves like a `Transfer`. It omits data that only the payer's bank needs
+    (customer, country, purpose), because the payee and every validator can see these bytes.
     """
 
     creditor: Bytes20
@@ -231,78 +261,94 @@ class Payment(Envelope, frozen=True, tag=9):
     amount_minor: Amount
     priority: Annotated[int, Meta(ge=0, le=2)]
     request: Bytes32
-    """Commitment to the payment request that it answers; zeros for none."""
+    """A commitment to the payment request that is being paid. All zeros if there is none."""
     witnesses: Witnesses = ()
 
 
 class Ruling(IntEnum):
-    """What somebody decides about a payment that waits."""
+    """A decision on a held payment."""
 
     LET_GO = 1
-    """It settles. The payer's bank decides."""
+    """The payer's bank releases the payment, and it settles."""
     DENY = 2
-    """It is rejected. The payer's bank decides."""
+    """The payer's bank denies the payment, and it is rejected."""
     CANCEL = 3
-    """It is rejected. The payer decides."""
+    """The payer cancels the payment, and it is rejected."""
 
 
 class Decide(Envelope, frozen=True, tag=10):
-    """Ends a payment that waits. An account that may decide for the payer's bank sends it, or the payer, who may only take it back.
+    """A transaction that releases, denies or cancels a held payment.
 
-    It names who is paid how much, too, so that whatever signs can show it. The ledger rejects it if the payment says otherwise.
+    A reviewer at the payer's bank can release or deny; the payer can only cancel. The payee and
+    amount are repeated so that a signing device can display them, and the ledger rejects the
+    decision if they do not match the payment.
     """
 
     payment: Bytes32
-    """Digest of the payment."""
+    """The digest of the held payment."""
     creditor: Bytes20
     asset: AssetCode
     amount_minor: Amount
     verdict: Annotated[int, Meta(ge=1, le=3)]
-    """A `Ruling`."""
+    """The decision, as a `Ruling` value."""
     witnesses: Witnesses = ()
 
 
 class Subject(IntEnum):
-    """What an attestation is about, and what its value means. Numbers are only appended."""
+    """The subject of an attestation, which determines how its value is read. Append new numbers
+    only.
+    """
 
     SCREENING = 1
-    """0: no party is on the list; 1: one may be."""
+    """Sanctions screening: 0 if no party is listed, 1 for a possible match."""
     SCORE = 2
-    """Likelihood of fraud in basis points, 0 to 10,000."""
+    """The likelihood of fraud in basis points, from 0 to 10,000."""
     TRAVEL_RULE = 3
-    """1: the payee's bank has the data that the travel rule asks for."""
+    """1 if the payee's bank has the data that the travel rule requires."""
     DUE_DILIGENCE = 4
-    """1: enhanced due diligence was done."""
+    """1 if enhanced due diligence was performed."""
 
 
 class Attest(Envelope, frozen=True, tag=11):
-    """An approved service says something of one payment, which counts until `valid_until_ms`. Its `id` is the payment's digest: a service says
-    one thing of each payment."""
+    """A transaction in which an approved service attests to a fact about one payment.
+
+    The attestation is valid until `valid_until_ms`. Its `id` is the payment's digest, so a service
+    can attest only once per payment.
+    """
 
     subject: Annotated[int, Meta(ge=1, lt=2**16)]
-    """A `Subject`."""
+    """What is attested, as a `Subject` value."""
     value: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     basis: Bytes32
-    """Digest of what the service went by: a sanctions list, a model."""
+    """The digest of the source that the service used, such as a sanctions list or a model."""
     witnesses: Witnesses = ()
 
 
 class TwoAbove(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Two accounts must let a payment of this asset go if it is larger than this amount."""
+    """A dual approval threshold: releasing more than this amount of the asset requires two
+    reviewers.
+    """
 
     asset: AssetCode
     amount_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
 
 
 class Appoint(Envelope, frozen=True, tag=12):
-    """Names who decides about a bank's payments that wait, beside its root account, which sends this."""
+    """A transaction in which a bank's root account appoints additional reviewers for held
+    payments.
+    """
 
     deciders: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.DECIDERS_MAX)]
-    """Accounts of the bank, ascending."""
+    """The reviewers' accounts, in ascending order. They must belong to the bank."""
     two_above: Annotated[tuple[TwoAbove, ...], Meta(max_length=bounds.ASSETS_MAX)]
-    """By ascending asset. If it is empty, one account is always enough; else two must let go whatever is paid in an asset that does not stand here."""
+    """The dual approval thresholds, sorted by asset.
+
+    If empty, one reviewer is always enough. Otherwise every payment in an unlisted asset needs two.
+    """
     replaces: Bytes32
-    """The digest of the appointment that it replaces (`network.proofs.governed`); zeros if there was none."""
+    """The digest of the current appointment (see `tallystick.network.proofs.governed`), or zeros if
+    there is none.
+    """
     witnesses: Witnesses = ()
 
 
@@ -322,7 +368,7 @@ Transaction: TypeAlias = (
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
-"""The kinds with a creditor, an asset and an amount."""
+"""The transaction types that have a creditor, an asset and an amount."""
 
 KINDS: tuple[type[Transaction], ...] = (
     OpenAccount,
@@ -341,9 +387,9 @@ KINDS: tuple[type[Transaction], ...] = (
 
 
 def parties_of(transaction: Transaction) -> tuple[bytes, bytes]:
-    """The account that sends the transaction, and the one that is paid. They are the same if nobody is paid.
+    """Return a transaction's sender and payee. If nothing is paid, both are the sender.
 
-    A `Decide` pays nobody: it names a payee whom its receipt would tip off.
+    The payee named in a `Decide` is not a party, because seeing its receipt would tip them off.
     """
     if type(transaction) is Decide:
         return transaction.account, transaction.account

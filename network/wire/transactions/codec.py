@@ -1,7 +1,8 @@
 """Encodes and decodes transactions, and computes their body ids.
 
-`decode` accepts exactly the bytes that `encode` gives for some transaction whose fields are within bounds. msgspec does not
-check fields when a struct is made by hand, so sign and send `decode(encode(draft))`, never the draft itself.
+`decode` accepts only the canonical encoding of a transaction whose fields are in range. msgspec
+does not validate a struct that is constructed directly, so always sign and send
+`decode(encode(draft))` instead of the draft.
 """
 
 from collections.abc import Sequence
@@ -19,16 +20,16 @@ TRANSACTION: Final[Codec[Transaction]] = Codec(
 )
 
 encode = TRANSACTION.encode
-"""(transaction) → its canonical bytes."""
+"""Returns the canonical encoding of a transaction."""
 
 decode = TRANSACTION.decode
-"""(raw) → the transaction, or `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+"""Decodes a transaction, or raises `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
 
 decode_canonical = TRANSACTION.decode_own
-"""As `decode`, for bytes that are known to be canonical and within the bound."""
+"""Like `decode`, for bytes that are known to be canonical and within the size limit."""
 
 NUMBER_OF: Final = {kind: cast("int", kind.__struct_config__.tag) for kind in KINDS}
-"""The number of each kind of transaction."""
+"""The type number of each transaction class."""
 
 KIND_NAMES: Final = dict(
     enumerate(
@@ -49,35 +50,41 @@ KIND_NAMES: Final = dict(
         start=1,
     )
 )
-"""How files and answers write each kind's number; answers in lower case. Closed: files write a later kind by its number and bytes."""
+"""The name of each transaction type number, as used in files and (in lowercase) API responses.
+
+This list is frozen. Files represent later types by their number and raw bytes.
+"""
 
 KIND_OF: Final = {number: kind for kind, number in NUMBER_OF.items()}
-"""The kind with each number."""
+"""The transaction class for each type number."""
 
 
 def later_kind(raw: bytes) -> int | None:
-    """Return the number of a transaction's kind if files have no name for it, since it came after `KIND_NAMES`; else None."""
+    """Return an encoded transaction's type number if it is newer than `KIND_NAMES`, else None."""
     number = raw[3:4] if raw[:1] == b"\xdc" else raw[1:2]
     kind = int.from_bytes(number, "big")
     return kind if len(KIND_NAMES) < kind < 128 else None
 
 
 def begins_with(raw: bytes, *fields: int | bytes) -> bool:
-    """Return True if the bytes are an array that begins with these values, whatever else it holds."""
+    """Return whether `raw` is a MessagePack array whose first elements are `fields`."""
     head = 3 if raw[:1] == b"\xdc" else 1
     return raw.startswith(b"".join(map(TRANSACTION.encode, fields)), head)
 
 
 def body_id(raw: bytes) -> BodyId:
-    """SHA-256(0x00 ‖ raw): names the bytes, signatures included; the leaf hash in the block's RFC 6962 tree."""
+    """Return the body id of an encoded transaction: SHA-256(0x00 ‖ raw).
+
+    It covers the signatures, and is the transaction's leaf hash in the block's RFC 6962 tree.
+    """
     return BodyId(sha256(b"\x00" + raw).digest())
 
 
 def body_ids(raws: Sequence[bytes]) -> tuple[BodyId, ...]:
-    """`body_id` of each."""
+    """Return the body id of each encoded transaction."""
     return tuple(cast("list[BodyId]", leaf_hashes(raws)))
 
 
 def kind_of(transaction: Transaction) -> int:
-    """The kind's number, which is also the first element of the encoding."""
+    """Return a transaction's type number, which is the first element of its encoding."""
     return NUMBER_OF[type(transaction)]

@@ -1,8 +1,8 @@
-"""Checks the fields of one transaction against each other, which its types cannot do.
+"""Stateless consistency checks between the fields of a transaction.
 
-Decided here: all that follows from the bytes alone. A transaction with a fault is refused before ordering with BAD_FIELD and
-the sentence that `field_fault` gives. Not here: whether a key is a point of the curve (`keys.check_spend_key`), deadlines
-(they need a block's time), anything that needs state.
+A transaction that fails is refused before ordering, with BAD_FIELD and the message from
+`field_fault`. This module does not check curve points
+(`tallystick.network.wire.keys.check_spend_key`), deadlines or anything that depends on state.
 """
 
 from itertools import pairwise
@@ -29,11 +29,11 @@ from tallystick.network.wire.transactions import (
 )
 
 _OfAnAsset: TypeAlias = Transfer | Payment | Issue | Decide
-"""A constant, since `isinstance` would otherwise build the union for every payment."""
+"""A constant, so that `isinstance` does not rebuild the union for every payment."""
 
 
 def keys_fault(keys: tuple[bytes, ...], threshold: int) -> str | None:
-    """What is wrong with an account's keys (33 bytes each) and threshold, None when they are good."""
+    """Return an error message if an account's 33-byte keys or threshold are invalid, else None."""
     if any(left >= right for left, right in pairwise(keys)):
         return "keys must be sorted in ascending order, each key once"
     if threshold > len(keys):
@@ -42,7 +42,7 @@ def keys_fault(keys: tuple[bytes, ...], threshold: int) -> str | None:
 
 
 def members_fault(change: ChangeMembers) -> str | None:
-    """What is wrong with the fields of a change of members, None when they are good."""
+    """Return an error message if the fields of a validator set change are invalid, else None."""
     joining, spares = [entry.id for entry in change.joining], [each.id for each in change.spares]
     if not (change.leaving or joining or spares):
         return "nobody leaves or joins, and no spare is approved"
@@ -62,29 +62,33 @@ def members_fault(change: ChangeMembers) -> str | None:
 def _appointment_fault(appointment: Appoint) -> str | None:
     assets = [each.asset for each in appointment.two_above]
     if any(left >= right for left, right in pairwise(appointment.deciders)):
-        return "deciders must ascend, each once"
+        return "deciders must be unique and sorted in ascending order"
     if any(left >= right for left, right in pairwise(assets)):
-        return "two_above must ascend by asset, each once"
+        return "two_above must be sorted by asset, with no duplicates"
     return None
 
 
 def young_name_fault(transaction: Transaction) -> str | None:
-    """Why a node does not take the transaction from a client, None if its names are good.
+    """Return an error message if a joining validator's name needs Unicode newer than 14.0, else
+    None.
 
-    Members of release 0.1.0 on Python 3.11 halt at a block that holds a name with letters younger than Unicode 14.0. Blocks are judged
-    by `members_fault` alone.
+    Validators on release 0.1.0 with Python 3.11 halt at a block with such a name. Nodes apply this
+    check only to client submissions; blocks are validated with `members_fault` alone.
     """
     if type(transaction) is not ChangeMembers:
         return None
     for entry in transaction.joining:
         if has_young_letters(entry.name):
-            return f"the name of member {entry.id} has characters that are newer than Unicode 14.0"
+            return (
+                f"the name of validator {entry.id} contains characters that are newer than Unicode "
+                "14.0"
+            )
     return None
 
 
 def _checkpoint_keys_fault(keys: tuple[CheckpointKey, ...], joining: list[NodeId]) -> str | None:
     if keys and [each.member for each in keys] != joining:
-        return "the checkpoint keys are not one for each member that joins, in their order"
+        return "there must be exactly one checkpoint key per joining validator, in the same order"
     return None
 
 
@@ -97,29 +101,38 @@ def _change_fault(change: Change) -> str | None:
     )
     for name, keys in lists:
         if any(left >= right for left, right in pairwise(keys)):
-            return f"{name} must ascend, each once"
+            return f"{name} must be unique and sorted in ascending order"
     for role in change.roles:
         if role.role == "successor" and role.after_ms < bounds.SILENCE_MS_MIN:
-            return "a successor waits for at least a day without a sign of life"
+            return "a successor's waiting period (after_ms) must be at least one day"
         if role.role != "successor" and role.after_ms:
-            return f"only a successor waits, not {role.role}"
+            return f"after_ms applies only to the successor role, not to {role.role}"
     return None
 
 
 def field_fault(transaction: Transaction) -> str | None:
-    """The first fault as a sentence for people, None when there is none."""
+    """Return a message for the first inconsistency in a transaction's fields, or None if valid."""
     if isinstance(transaction, _OfAnAsset):
-        # For a struct made by hand: decoding has checked the whole pattern.
-        return None if is_code(transaction.asset) else "asset must be capital letters and digits"
+        # Needed only for directly constructed structs; decoding checks the full pattern.
+        return (
+            None
+            if is_code(transaction.asset)
+            else "the asset code must contain only capital letters and digits"
+        )
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         return keys_fault(transaction.keys, transaction.threshold)
-    # The contract checks members' keys after the sender's authority: here anybody could cost us 100 ms with 8 kB.
+    # The contract checks validator keys after it authorizes the sender. Checking them here would
+    # let any sender consume 100 ms with 8 kB.
     if isinstance(transaction, ActivateSpare):
         return _checkpoint_keys_fault(transaction.checkpoint_keys, [transaction.spare])
     if isinstance(transaction, RaiseLevel):
         members = [each.member for each in transaction.ready]
         ascend = all(left < right for left, right in pairwise(members))
-        return None if ascend else "the members that are ready must ascend, each once"
+        return (
+            None
+            if ascend
+            else "readiness statements must be sorted by validator id, with no duplicates"
+        )
     if isinstance(transaction, Change):
         return _change_fault(transaction)
     if isinstance(transaction, Appoint):

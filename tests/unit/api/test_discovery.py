@@ -290,10 +290,10 @@ async def test_a_bound_token_is_good_beside_its_certificate_alone(
 @pytest.mark.parametrize(
     ("path", "answer", "why"),
     [
-        ("/keys", lambda: web.Response(status=302, headers={"Location": "https://127.0.0.1:1/"}), "answered 302"),
-        ("/keys", lambda: web.Response(body=b" " * (ANSWER_BYTES_MAX + 1)), "answered more than"),
+        ("/keys", lambda: web.Response(status=302, headers={"Location": "https://127.0.0.1:1/"}), "returned HTTP 302"),
+        ("/keys", lambda: web.Response(body=b" " * (ANSWER_BYTES_MAX + 1)), "response from .* exceeds"),
         ("/.well-known/openid-configuration", lambda: web.json_response([]), "JSON object"),
-        ("/.well-known/openid-configuration", lambda: web.json_response({"issuer": "https://other"}), "speaks for the issuer https://other"),
+        ("/.well-known/openid-configuration", lambda: web.json_response({"issuer": "https://other"}), "reports the issuer https://other"),
     ],
 )  # fmt: skip
 async def test_an_answer_that_is_none_is_named(
@@ -307,12 +307,12 @@ async def test_an_answer_that_is_none_is_named(
 async def test_a_plain_address_for_keys_is_refused(issuer: FakeIssuer) -> None:
     said = {"issuer": issuer.url, "jwks_uri": "http://127.0.0.1:1/keys"}
     issuer.answer["/.well-known/openid-configuration"] = lambda: web.json_response(said)
-    with pytest.raises(OperationalError, match="wants an address https"):
+    with pytest.raises(OperationalError, match="must be an https"):
         await Issuer(issuer.url, issuer.authority).keys()
 
 
 async def test_an_issuer_whose_certificate_nobody_named_is_not_believed(issuer: FakeIssuer) -> None:
-    with pytest.raises(OperationalError, match="certificate is not believed"):
+    with pytest.raises(OperationalError, match="certificate is not trusted"):
         await Issuer(issuer.url).keys()
 
 
@@ -322,7 +322,7 @@ async def test_an_issuer_whose_certificate_nobody_named_is_not_believed(issuer: 
         (("participant = 2", ""), "the number of the one bank"),
         (('scopes = ["submit", "read:own"]', ""), "scopes must be of"),
         (('"read:own"', '"everything"'), "scopes must be of"),
-        (("https://", "http://"), "wants an address https"),
+        (("https://", "http://"), "must be an https"),
         (("participant = 2", "participant = 2\nauthorities = 1"), "unknown field authorities"),
         (('"read:own"', '"read:accounts"'), 'wants participant = "any"'),
         (("issuer-authority.crt", "none.crt"), "there is no file"),

@@ -77,7 +77,7 @@ def test_two_votes_of_one_phase_convict(phase: Phase, kind: Kind) -> None:
     court = two_votes(phase)
     (evidence,) = court.found[1]
     assert (evidence.signer, evidence.kind, evidence.view, evidence.height) == (3, kind, 0, 1)
-    assert f"member 3 signed two different {kind.name} statements" in evidence.sentence
+    assert f"validator 3 signed two different {kind.name} statements" in evidence.sentence
 
 
 def test_the_same_conflict_is_told_once() -> None:

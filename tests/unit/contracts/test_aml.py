@@ -254,7 +254,7 @@ def test_the_record_of_rules_does_not_depend_on_their_order_in_genesis() -> None
 def test_a_finding_explains_itself(place: Town) -> None:
     sentences = [explain(finding) for finding in pay(place, 501).findings]
     assert sentences[0] == (
-        "R01 version 1 observed 501 of at most 500 minor units (the amount of one payment): REJECT, headroom 0."
+        "R01 version 1 observed 501 against a limit of 500 minor units (amount of a single payment): REJECT, headroom 0."
     )
     assert "whole hours" in sentences[1]
     assert "no limit is set" in explain(Finding(4, 0, HOLD, 1, 0, 0))

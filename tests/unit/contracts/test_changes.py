@@ -331,11 +331,13 @@ def test_faults_of_the_bytes_are_named(office: Office) -> None:
     limit, role = office.limit(1), office.role(SUCCESSOR, office.alice, DAY_MS)
     wish = office.change(limit, role)
     assert field_fault(wish) is None
-    assert "limits must ascend" in str(field_fault(replace(wish, limits=(limit, limit))))
+    assert "limits must be unique and sorted" in str(
+        field_fault(replace(wish, limits=(limit, limit)))
+    )
     short = replace(role, after_ms=DAY_MS - 1)
-    assert "at least a day" in str(field_fault(replace(wish, roles=(short,))))
+    assert "at least one day" in str(field_fault(replace(wish, roles=(short,))))
     other = replace(role, role=COMPLIANCE)
-    assert "only a successor" in str(field_fault(replace(wish, roles=(other,))))
+    assert "only to the successor" in str(field_fault(replace(wish, roles=(other,))))
 
 
 def test_the_largest_change_fits_a_transaction(office: Office) -> None:

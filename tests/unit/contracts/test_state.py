@@ -185,9 +185,9 @@ def _faulty(genesis: Genesis) -> list[tuple[str, Genesis]]:
     unsorted = tuple(sorted(keys, reverse=True))
     others = genesis.participants[:1]
     return [
-        ("stands twice", replace(genesis, participants=(*genesis.participants, bank))),
-        ("stands twice", replace(genesis, assets=(*genesis.assets, asset))),
-        ("stands twice", replace(genesis, rules=(*genesis.rules, replace(rule, limit_minor=9)))),
+        ("appears twice", replace(genesis, participants=(*genesis.participants, bank))),
+        ("appears twice", replace(genesis, assets=(*genesis.assets, asset))),
+        ("appears twice", replace(genesis, rules=(*genesis.rules, replace(rule, limit_minor=9)))),
         ("sorted", replace(genesis, participants=(*others, replace(bank, keys=unsorted)))),
         ("sorted", replace(genesis, participants=(*others, replace(bank, keys=keys[:1] * 2)))),
         ("threshold 2", replace(genesis, participants=(*others, replace(bank, threshold=2)))),
@@ -196,9 +196,9 @@ def _faulty(genesis: Genesis) -> list[tuple[str, Genesis]]:
             "capital letters",
             replace(genesis, assets=(AssetEntry("GBP\n", 2, ParticipantId(1), 1),)),
         ),
-        ("not known", replace(genesis, rules=(RuleEntry(2, 1, "USD", 2, 1),))),
+        ("not supported", replace(genesis, rules=(RuleEntry(2, 1, "USD", 2, 1),))),
         ("does not exist", replace(genesis, rules=(RuleEntry(1, 1, "GBP", 2, 1),))),
-        ("begin at 1", replace(genesis, rules=(RuleEntry(1, 0, "USD", 2, 1),))),
+        ("must be at least 1", replace(genesis, rules=(RuleEntry(1, 0, "USD", 2, 1),))),
     ]
 
 
@@ -259,7 +259,7 @@ def test_a_negative_or_a_forgotten_balance_halts_and_the_diagnosis_hides_the_see
         check_supply([(account(), account(balances={"USD": -1}))], {"USD": -6})
     assert SEED.hex() not in str(broken.value)
     assert repr(SEED) not in str(broken.value)
-    with pytest.raises(InvariantError, match="forgotten"):
+    with pytest.raises(InvariantError, match="disappeared"):
         check_supply([(account(), account(balances={}))], {"USD": -5})
 
 
@@ -274,7 +274,7 @@ def test_what_is_not_consumed_exactly_once_halts() -> None:
     with pytest.raises(InvariantError, match="outcome"):
         check_consumed_once(BlockResult({}, {}, [], [], {b"k": b"d"}, [], one), 1)
     for entries in ({}, two):
-        with pytest.raises(InvariantError, match="entry"):
+        with pytest.raises(InvariantError, match="window entries"):
             check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [], entries), 1)
 
 

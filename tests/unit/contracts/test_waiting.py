@@ -407,7 +407,7 @@ def test_a_block_that_loses_a_payment_halts_the_node(place: Town) -> None:
     result = execute_block(ledger, ledger.block(decision))
     key = next(key for key in result.records if key.startswith(b"waiting/"))
     assert check_waiting(ledger, result) == {"USD": -LARGE}
-    with pytest.raises(InvariantError, match="ended twice, or without an outcome"):
+    with pytest.raises(InvariantError, match="resolved twice or without an outcome"):
         check_waiting(ledger, with_fields(result, ended=()))
-    with pytest.raises(InvariantError, match="without a record"):
+    with pytest.raises(InvariantError, match="number of held payment records"):
         check_waiting(ledger, with_fields(result, records={key[:-1] + b"?": ledger.records[key]}))

@@ -29,7 +29,7 @@ def test_a_new_keys_address_finds_the_one_account_that_it_spends_from() -> None:
 def test_several_accounts_are_named_instead_of_guessing() -> None:
     shelf = Shelf(holders=[FIRST, SECOND], keys={OTHER_KEY: [FIRST, SECOND]})
     for question in (payee_at, payer_of):
-        with pytest.raises(RpcError, match=r"could mean 2 accounts.*0x0101.*0xa2A2"):
+        with pytest.raises(RpcError, match=r"matches 2 accounts.*0x0101.*0xa2A2"):
             question(shelf, OTHER_KEY)
 
 
@@ -41,7 +41,7 @@ def test_a_key_of_several_accounts_pays_from_the_one_whose_address_it_is() -> No
 def test_an_address_whose_key_has_moved_on_is_not_paid_by_guess() -> None:
     """Somebody could open an account for another's key, and then give it keys of his own."""
     shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [SECOND], OTHER_KEY: [FIRST]})
-    with pytest.raises(RpcError, match="could mean 2 accounts"):
+    with pytest.raises(RpcError, match="matches 2 accounts"):
         payee_at(shelf, KEY)
     assert payee_at(shelf, FIRST.account) == FIRST
     moved = Shelf(holders=[FIRST], keys={OTHER_KEY: [FIRST]})
@@ -50,8 +50,8 @@ def test_an_address_whose_key_has_moved_on_is_not_paid_by_guess() -> None:
 
 def test_nobody_is_paid_at_an_unknown_address() -> None:
     assert found_at(Shelf(), STRANGER) is None
-    with pytest.raises(RpcError, match="bank opens one") as refused:
+    with pytest.raises(RpcError, match="bank to open an account") as refused:
         payee_at(Shelf(), STRANGER)
     assert refused.value.code == REVERTED
-    with pytest.raises(RpcError, match="can spend from no account"):
+    with pytest.raises(RpcError, match="is not the sole signer of any account"):
         payer_of(Shelf(), STRANGER)

@@ -65,5 +65,5 @@ def test_texts_and_reasons_can_be_read(text: str) -> None:
     ids=["empty", "unknown", "cut short", "an address of 21 bytes"],
 )
 def test_what_is_no_call_is_refused_with_a_sentence(content: bytes) -> None:
-    with pytest.raises(RpcError, match=r"function|takes|too long"):
+    with pytest.raises(RpcError, match=r"function|requires|longer than"):
         erc20.call_from(content)

@@ -84,7 +84,7 @@ def test_a_gap_between_the_neighbours_is_seen() -> None:
     _, absence = FALSE["a gap between the neighbours"]
     verdict = verify_absence(absence, NETWORK.genesis)
     assert verdict.failed is not None
-    assert verdict.failed.sentence == "something may stand between the two neighbours"
+    assert verdict.failed.sentence == "the two neighbouring entries are not adjacent"
 
 
 def test_a_strangers_copies_neither_hide_the_absence_nor_feign_the_digest() -> None:

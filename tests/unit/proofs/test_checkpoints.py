@@ -114,7 +114,7 @@ def test_another_epoch_chain_or_lane_is_another_statement() -> None:
 def test_a_member_without_a_checkpoint_key_cannot_be_claimed() -> None:
     keys = {member: key for member, key in MEMBERS.checkpoint_keys.items() if member != 3}
     without = dataclasses.replace(MEMBERS, checkpoint_keys=keys)
-    with pytest.raises(Refused, match="member 3 has no checkpoint key"):
+    with pytest.raises(Refused, match="validator 3 has no checkpoint key"):
         check_checkpoint(GOOD, CHAIN, GENESIS.lane, without)
 
 
@@ -125,7 +125,7 @@ def test_a_key_whose_possession_is_not_proven_signs_for_nobody() -> None:
     verdict = verify_checkpoint(DOCUMENT, unproven)
     assert not verdict.ok
     assert verdict.failed is not None
-    assert "does not prove possession" in verdict.failed.sentence
+    assert "invalid proof of possession" in verdict.failed.sentence
 
 
 @settings(max_examples=60, deadline=None)
@@ -169,10 +169,10 @@ def test_the_note_of_a_quorum_verifies_against_the_members_vote_keys() -> None:
 
 def test_the_note_of_fewer_and_of_another_network_is_refused() -> None:
     note = note_of(kept(0, 1), GENESIS, MEMBERS)
-    with pytest.raises(Refused, match="2 members signed"):
+    with pytest.raises(Refused, match="2 validators signed"):
         check_note(note, GENESIS, MEMBERS)
     other = replace(GENESIS, name="another")
-    with pytest.raises(Refused, match="another log"):
+    with pytest.raises(Refused, match="different log"):
         check_note(note_of(kept(0, 1, 3), GENESIS, MEMBERS), other, MEMBERS)
 
 

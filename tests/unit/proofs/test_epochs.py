@@ -109,7 +109,10 @@ def test_the_votes_of_another_epoch_never_count() -> None:
         (lambda a, b: (b, a), "the members of epoch 1 are unknown"),
         (lambda a, b: (a, a), "the members of epoch 0 are unknown"),
         (lambda a, b: (a, b, b), "the members of epoch 1 are unknown"),
-        (lambda a, b: (a, step(1, 5, b.members, 0, 2, 9)), "epoch 1 closes before it begins"),
+        (
+            lambda a, b: (a, step(1, 5, b.members, 0, 2, 9)),
+            "the last block of epoch 1 is not after the end of the previous epoch",
+        ),
         (lambda a, b: (a, step(1, 8, b.members, 0, 2)), "fewer votes than a quorum"),
         (
             lambda a, b: (a, replace(b, members=members(2, 0, 1, 9, 5))),

@@ -44,7 +44,7 @@ def convicts(evidence: Evidence, members: MemberSet = MEMBERS, chain: int = CHAI
 @pytest.mark.parametrize("evidence", [COMMITS, CHANGES], ids=["commits", "view changes"])
 def test_the_published_evidence_convicts(evidence: Evidence) -> None:
     assert convicts(evidence)
-    assert "member 0 signed two different" in evidence.sentence
+    assert "validator 0 signed two different" in evidence.sentence
 
 
 @pytest.mark.parametrize("evidence", [COMMITS, CHANGES], ids=["commits", "view changes"])

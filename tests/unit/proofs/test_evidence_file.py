@@ -76,7 +76,7 @@ def test_a_liar_of_any_epoch_is_named_from_genesis(
     verdict = convict(file, GENESIS)
     assert verdict.ok, verdict.failed
     assert [check.name for check in verdict.checks] == ["members", "statements"]
-    assert f"member {liar} signed two different" in verdict.checks[-1].sentence
+    assert f"validator {liar} signed two different" in verdict.checks[-1].sentence
     assert verdict.checks[-1].sentence.endswith(f"of epoch {epoch}")
     assert name_of(file, GENESIS) == name
     assert evidence_from_bytes(evidence_to_bytes(file)) == file
@@ -90,14 +90,14 @@ def test_the_chain_of_another_epoch_convicts_nobody(epoch: int, claimed: int) ->
     assert reason(file) == (
         ""
         if epoch == claimed
-        else f"statements: it is about epoch {epoch}, these are the members of {claimed}"
+        else f"statements: the evidence is for epoch {epoch}, but the validator set is for epoch {claimed}"
     )
 
 
 @pytest.mark.parametrize(("signer", "epoch"), [(9, 0), (4, 0), (3, 1), (4, 1), (2, 2), (3, 2)])
 def test_who_was_no_member_in_that_epoch_is_not_convicted(signer: int, epoch: int) -> None:
     file = EvidenceFile(twice(signer, epoch), CHAINS[epoch])
-    assert reason(file) == f"statements: {signer} is no member of that epoch"
+    assert reason(file) == f"statements: node {signer} is not a validator in that epoch"
 
 
 def test_a_number_that_came_back_with_another_key_means_somebody_else() -> None:
@@ -115,7 +115,7 @@ def test_a_number_that_came_back_with_another_key_means_somebody_else() -> None:
         EvidenceFile(replace(twice(3, 0, key=old), epoch=Epoch(2)), chain),
         EvidenceFile(replace(twice(3, 2, key=new), epoch=Epoch(0)), ()),
     ):
-        assert reason(file) == "statements: a signature is not member 3's"
+        assert reason(file) == "statements: a signature was not made by validator 3"
 
 
 def test_the_spare_does_not_answer_for_the_member_whose_place_it_took() -> None:
@@ -252,7 +252,7 @@ def test_a_file_of_the_first_epoch_names_no_steps() -> None:
     file = EvidenceFile(twice(3, 0))
     document = evidence_to_document(file)
     assert "epochs" not in document
-    with pytest.raises(Refused, match="stands there only where there are any"):
+    with pytest.raises(Refused, match="must be omitted when empty"):
         evidence_from_bytes(json.dumps(document | {"epochs": []}).encode())
 
 

@@ -34,5 +34,5 @@ def test_nobody_votes_twice_by_another_name_or_key() -> None:
     for false in (replace(second, id=first.id), replace(second, vote_key=first.vote_key)):
         with pytest.raises(Refused, match="two members share"):
             MemberSet.from_genesis(replace(document, members=(first, false)))
-    with pytest.raises(Refused, match="no members"):
+    with pytest.raises(Refused, match="validator set is empty"):
         MemberSet(Epoch(0), {})

@@ -71,7 +71,7 @@ def test_a_cosignature_is_over_its_own_first_lines() -> None:
     assert cosignature_message(HEAD, TIME_S).startswith(b"cosignature/v1\ntime 1679315147\n")
     assert cosignature_message(HEAD, TIME_S).endswith(HEAD.text().encode())
     later = cosignature_line(WITNESS_KEY, TIME_S + 1, note().lines[1].signature[8:])
-    with pytest.raises(Refused, match="not genuine"):
+    with pytest.raises(Refused, match=r"signature of .* is invalid"):
         verify_lines(Note(HEAD, (later,)), [WITNESS_KEY])
     as_plain = NoteKey(WITNESS_KEY.name, WITNESS_KEY.key, ED25519)
     assert as_plain.id != WITNESS_KEY.id
@@ -83,7 +83,7 @@ def test_a_time_beyond_63_bits_and_a_line_of_another_length_are_refused() -> Non
     far = cosignature_line(WITNESS_KEY, time_s, WITNESS.sign(cosignature_message(HEAD, time_s)))
     short = NoteLine(WITNESS_KEY.name, WITNESS_KEY.id, bytes(71))
     for line in (far, short):
-        with pytest.raises(Refused, match="not genuine"):
+        with pytest.raises(Refused, match=r"signature of .* is invalid"):
             verify_lines(Note(HEAD, (line,)), [WITNESS_KEY])
 
 

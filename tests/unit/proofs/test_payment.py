@@ -106,7 +106,7 @@ def test_a_transaction_that_moves_no_money_is_no_payment() -> None:
     verdict = verify_receipt(opened, GENESIS)
     assert verdict.ok, verdict.failed
     assert (verdict.payment, verdict.payer, verdict.amount) == (None, None, None)
-    assert "moves no money" in verify_receipt(opened, GENESIS, amount="1.00").failed.sentence
+    assert "is not a payment" in verify_receipt(opened, GENESIS, amount="1.00").failed.sentence
 
 
 def test_a_forged_receipt_fails_before_anything_is_compared(receipt: Receipt) -> None:
@@ -134,5 +134,5 @@ def test_ids_and_accounts_are_read_in_either_case_and_only_from_ascii() -> None:
     for text in ("٠" * 40, "ab" * 19, ""):
         with pytest.raises(Refused):
             parse_account(text)
-    with pytest.raises(Refused, match="of your own is text"):
+    with pytest.raises(Refused, match="your own reference as a string"):
         id_of(b"INV-7")

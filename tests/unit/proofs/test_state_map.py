@@ -275,7 +275,7 @@ def test_loading_takes_pairs_in_any_order() -> None:
 
 
 def test_loading_a_key_twice_is_our_own_fault() -> None:
-    with pytest.raises(InvariantError, match="twice"):
+    with pytest.raises(InvariantError, match="duplicate key"):
         StateMap().load([(key(1), bytes(32)), (key(2), bytes(32)), (key(1), b"\x01" * 32)])
 
 

@@ -118,7 +118,7 @@ def test_a_whole_statement_verifies_against_the_genesis_document_alone() -> None
     assert verdict.ok, verdict
     assert [check.name for check in verdict.checks] == ["form", "records", "period", "payments", "balances", "hours", "waits", "complete"]  # fmt: skip
     assert (verdict.exit_code, verdict.height) == (0, len(kept().town.blocks))
-    assert "did not settle are not shown" in verdict.checks[-1].sentence
+    assert "did not settle are not listed" in verdict.checks[-1].sentence
     assert len(statement().epochs) == 2
 
 
@@ -128,7 +128,7 @@ def test_changes_of_members_are_those_that_its_certificates_need() -> None:
     twice = replace(whole, records=(*whole.records[:-1], replace(whole.records[-1], block=proof)))
     for other in (replace(whole, epochs=whole.epochs[:1]), twice):
         name, sentence = fails_at(other)
-        assert (name, "changes of members" in sentence) == ("records", True)
+        assert (name, "validator set changes" in sentence) == ("records", True)
 
 
 def test_its_totals_are_the_accounts() -> None:
@@ -189,7 +189,7 @@ def test_only_settled_payments_of_the_account_belong_into_it() -> None:
     refused = kept().receipts(lambda each: each.outcome.status != Status.SETTLED)[0]
     opened = kept().receipts(lambda each: bool(each.outcome.opened))[-1]
     bobs = next(receipt for receipt in settled("bob") if receipt not in whole)
-    for other, says in ((refused, "did not settle"), (opened, "moved nothing"), (bobs, "moved nothing")):  # fmt: skip
+    for other, says in ((refused, "did not settle"), (opened, "does not affect this account"), (bobs, "does not affect this account")):  # fmt: skip
         shown = sorted([*whole, other], key=lambda each: (each.outcome.height, each.outcome.index))
         name, sentence = fails_at(statement(shown))
         assert (name, says in sentence) == ("payments", True), sentence
@@ -199,7 +199,7 @@ def test_an_account_that_did_not_exist_yet_held_nothing() -> None:
     first = statement().records[0]
     assert first.value is None
     before = [kept().records[0], kept().records[0]]
-    assert fails_at(statement((), before)) == ("records", "there is no such account")
+    assert fails_at(statement((), before)) == ("records", "the account does not exist")
 
 
 def test_two_records_are_at_most_a_day_apart() -> None:
@@ -230,7 +230,7 @@ def test_a_balance_that_somebody_has_changed_is_not_proven() -> None:
     assert last.value is not None
     forged = replace(last, value=last.value[:-1] + bytes([last.value[-1] ^ 1]))
     name, sentence = fails_at(statement(records=[*kept().records[:-1], forged]))
-    assert (name, "does not lead from this record" in sentence) == ("records", True)
+    assert (name, "proof of this record does not match" in sentence) == ("records", True)
 
 
 def test_its_file_has_one_text() -> None:

@@ -124,7 +124,7 @@ def test_a_cut_or_lengthened_file_is_refused(change: object) -> None:
         spoilt = files | {path: change(files[path])}  # type: ignore[operator]
         height = 1 if path == "tile/0/000" else 299
         fetch = spoilt.__getitem__
-        with pytest.raises(Refused, match="another length"):
+        with pytest.raises(Refused, match="wrong length"):
             prove_link(fetch, head_of(300), height)
 
 
@@ -161,11 +161,11 @@ def test_a_rewritten_history_is_not_a_longer_one() -> None:
     files = {tile.path: tile.content(forged, links) for tile in tiles_of(300)}
     newer = LogHead("log", 300, forged.root())
     prove_growth(files.__getitem__, LogHead("log", 100, FULL.root(100)), newer)
-    with pytest.raises(Refused, match="does not begin with"):
+    with pytest.raises(Refused, match="does not extend"):
         prove_growth(files.__getitem__, head_of(101), newer)
-    with pytest.raises(Refused, match="two logs"):
+    with pytest.raises(Refused, match="different logs"):
         prove_growth(files.__getitem__, LogHead("other", 100, FULL.root(100)), newer)
-    with pytest.raises(Refused, match="older log is longer"):
+    with pytest.raises(Refused, match="older checkpoint is empty or larger"):
         prove_growth(files.__getitem__, head_of(301), newer)
     with pytest.raises(Refused, match="ends at height 299"):
         prove_link(files.__getitem__, newer, 300)

@@ -210,7 +210,7 @@ def test_a_certificate_over_the_anchor_does_not_serve_without_it() -> None:
 def test_a_receipt_is_for_its_own_network_only() -> None:
     other = replace(GENESIS, name="another")
     verdict = verify_receipt(small_chain().receipt(1, 0), other)
-    assert verdict.checks[-1].sentence == "the block belongs to another network"
+    assert verdict.checks[-1].message == "the block belongs to another network"
 
 
 # The transaction and its outcome. Here the quorum signs what the test says, however odd.
@@ -324,7 +324,7 @@ REJECT = Said(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
         (SETTLED, {"version": 2}, "outcome version 2"),
         (SETTLED, {"lane": 1}, "another lane or height"),
         (SETTLED, {"height": 2}, "another lane or height"),
-        (SETTLED, {"cause": 1}, "not caused by a transaction"),
+        (SETTLED, {"cause": 1}, "must be caused by a transaction"),
         (SETTLED, {"kind": 2}, "another kind"),
         (SETTLED, {"account": bytes(20)}, "another account"),
         (SETTLED, {"id": bytes(32)}, "another id"),
@@ -335,7 +335,7 @@ REJECT = Said(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
         (REJECT, {"reason": 0}, "not one for the ledger"),
         (REJECT, {"reason": 8}, "not one for the ledger"),
         (REJECT, {"reason": 65_535}, "not one for the ledger"),
-        (REJECT, {"status": 6}, "status is not known"),
+        (REJECT, {"status": 6}, "unknown status"),
     ],
 )
 def test_an_outcome_that_contradicts_itself_or_its_transaction_is_refused(

@@ -88,8 +88,8 @@ def test_two_nodes_of_one_network_have_no_objection() -> None:
         (hello(version=PROTOCOL_VERSION - 1), "protocol version"),
         (hello(chain=8), "chain 8"),
         (hello(genesis_hash=bytes(32)), "genesis 0000000000000000"),
-        (hello(3), "you say you are node 3"),
-        (hello(role=1), "is member by its id"),
+        (hello(3), "claims to be node 3"),
+        (hello(role=1), "requires the role member"),
     ],
 )
 def test_a_stranger_is_refused_in_words(theirs: Hello, words: str) -> None:

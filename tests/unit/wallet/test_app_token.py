@@ -90,7 +90,7 @@ async def test_while_the_issuer_is_silent_the_old_token_is_used_until_it_ends(
     clock.now_s += 299
     assert await token.current() == "token-1"
     clock.now_s += 1
-    with pytest.raises(OperationalError, match="answered 503"):
+    with pytest.raises(OperationalError, match="returned HTTP 503"):
         await token.current()
 
 

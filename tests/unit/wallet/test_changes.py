@@ -205,7 +205,7 @@ async def test_whoever_signs_reads_the_same_words_without_a_network(town: TownWa
 
 
 async def test_a_network_at_level_1_says_that_it_cannot_do_this_yet() -> None:
-    with pytest.raises(NotSent, match="does not have this kind of transaction yet"):
+    with pytest.raises(NotSent, match="does not support this transaction type yet"):
         await TownWallet(1).plan_change(as_mapping(FILE))
 
 

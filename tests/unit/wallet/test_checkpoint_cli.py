@@ -77,7 +77,7 @@ def test_a_note_of_a_later_epoch_needs_the_document_that_leads_to_its_members(fo
     (folder / "later.note").write_text(note.text())
     (folder / "later.json").write_text(PUBLISHED["file_epoch_1"])
     alone = run(folder, "later.note")
-    assert (alone.exit_code, "2 members signed, no quorum" in alone.output) == (1, True)
+    assert (alone.exit_code, "only 2 validators signed the note" in alone.output) == (1, True)
     assert run(folder, "later.json").exit_code == 0
     done = run(folder, "later.note", "--by", str(folder / "later.json"))
     assert done.exit_code == 0, done.output

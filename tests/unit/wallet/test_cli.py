@@ -53,7 +53,7 @@ def test_pay_for_machines(desk: Desk) -> None:
     ("manner", "exit_code", "says"),
     [
         (refusing(RejectReason.BAD_SIGNATURE), 4, "BAD_SIGNATURE"),
-        (refusing(RejectReason.OVERLOADED), 4, "The node is full"),
+        (refusing(RejectReason.OVERLOADED), 4, "The node is overloaded"),
         (refusing(RejectReason.UNAUTHENTICATED), 4, "token"),
         (silent, 3, "Do not pay again"),
     ],

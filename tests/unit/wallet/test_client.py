@@ -665,7 +665,7 @@ def test_the_blocking_wallet_has_every_call_of_the_other_with_its_arguments() ->
 
 def full_as_in_0_1_0(node: FakeNode, raws: list[bytes]) -> Any:
     """Nodes of that release say more than they know."""
-    detail = "The quota is spent. Nothing was accepted."
+    detail = "The quota has been exceeded. Nothing was accepted."
     return web.json_response({"code": "QUOTA_SPENT", "detail": detail}, status=429)
 
 
@@ -781,7 +781,7 @@ async def test_a_request_that_a_quota_never_takes_is_sent_in_smaller_ones(
             return settling(node, raws)
         detail = "The quota is 100 transactions per second. Nothing was accepted."
         code = "QUOTA_SPENT" if words_only else "OVERSIZED"
-        problem = {"code": code, "detail": detail if words_only else "at most 100"}
+        problem = {"code": code, "detail": detail if words_only else "a limit of 100"}
         if not words_only:
             problem["transactions_max"] = 100
         return web.json_response(problem, status=429 if words_only else 413)

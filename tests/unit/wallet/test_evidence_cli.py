@@ -35,8 +35,8 @@ def run(folder: Path, epoch: int, *more: str) -> Result:
 @pytest.mark.parametrize(
     ("epoch", "said"),
     [
-        (0, "CONVICTED: node-0: member 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0\n"),
-        (1, "CONVICTED: node-1: member 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1\n"),
+        (0, "CONVICTED: node-0: validator 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0\n"),
+        (1, "CONVICTED: node-1: validator 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1\n"),
     ],
 )  # fmt: skip
 def test_published_evidence_convicts_by_name_in_any_epoch(
@@ -50,7 +50,7 @@ def test_machines_get_every_part_of_it(folder: Path) -> None:
     done = run(folder, 1, "--json")
     assert done.exit_code == 0
     told = json.loads(done.output)
-    assert told.pop("sentence").startswith("member 101 signed two different PREPARE statements")
+    assert told.pop("sentence").startswith("validator 101 signed two different PREPARE statements")
     assert told == {
         "verified": True,
         "member": 101,
@@ -70,7 +70,7 @@ def test_machines_get_every_part_of_it(folder: Path) -> None:
         ('"view": 0', '"view": 1', "statements: a signature is not member 101's"),
         ('"epoch": 1', '"epoch": 0', "statements: it is about epoch 0"),
         ('"name": "node-2"', '"name": "node-3"', "members: the block that closes epoch 0 names"),
-        ('"kind": "PREPARE"', '"kind": "PREPARF"', "kind: not a known name"),
+        ('"kind": "PREPARE"', '"kind": "PREPARF"', "kind: unknown name"),
         ('"lane": 0', '"lane": 0,,', "not JSON"),
         ('"lane"', '"lame"', "Evidence: missing or unknown: lame, lane"),
     ],
@@ -105,8 +105,8 @@ def test_another_networks_genesis_file_convicts_nobody(folder: Path) -> None:
     document = json.loads(genesis.read_text())
     document["created_ms"] += 1
     genesis.write_text(json.dumps(document, indent=2) + "\n")
-    assert "another network" in run(folder, 0).stderr
-    assert "another network" in run(folder, 1).stderr
+    assert "different network" in run(folder, 0).stderr
+    assert "different network" in run(folder, 1).stderr
 
 
 def test_a_path_that_is_wrong_is_a_wrong_command_line_and_no_verdict(folder: Path) -> None:

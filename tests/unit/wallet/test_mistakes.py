@@ -23,7 +23,7 @@ CREDITOR = NETWORK.accounts[2]
     ("changes", "said"),
     [({"amount": 12.5}, "not the float 12.5"), ({"amount": 12}, "not the int 12"), ({"amount": None}, "not None"),
      ({"creditor": NETWORK.signers[2]}, "not a LocalSigner"), ({"creditor": NETWORK.signers[2].key}, "public key"),
-     ({"creditor": "bank-b"}, "not an account"), ({"id": 5}, "not the int 5"), ({"id": b"INV-7"}, "of your own is text"),
+     ({"creditor": "bank-b"}, "not an account"), ({"id": 5}, "not the int 5"), ({"id": b"INV-7"}, "your own reference as a string"),
      ({"wait": "done"}, "received, accepted, ordered, final"), ({"asset": "usd"}, "it has JPY, USD")],
 )  # fmt: skip
 async def test_a_payment_of_wrong_types_says_which(changes: dict[str, Any], said: str) -> None:

@@ -88,9 +88,13 @@ def test_a_card_number_is_no_id_unless_it_was_paid_before(
     for words in ((), ("--dry-run",), ("--new-payments",)):
         code, said = pay(desk, path, *words)
         [fault] = said["faults"]
-        assert (code, fault["line"], "payment card (…1111)" in fault["sentence"]) == (2, 3, True)
+        assert (code, fault["line"], "payment card number (…1111)" in fault["sentence"]) == (
+            2,
+            3,
+            True,
+        )
     once = desk.run("pay", desk.creditor, "5.00", "USD", "--id", "4111111111111111")
-    assert (once.exit_code, "payment card (…1111)" in once.output) == (2, True)
+    assert (once.exit_code, "payment card number (…1111)" in once.output) == (2, True)
     with monkeypatch.context() as earlier:  # a release that took it
         earlier.setattr(file_desk, "card_numbers_among", lambda _: [])
         assert pay(desk, path)[0] == 0

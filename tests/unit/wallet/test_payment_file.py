@@ -62,7 +62,7 @@ def test_payer_and_settle_by_may_stand_in_the_file() -> None:
         (f",{CREDITOR.hex()},4.00,USD", "line 2, column 1 (id): is empty"),
         (
             f"{'ab' * 31},{CREDITOR.hex()},4.00,USD",
-            "line 2, column 1 (id): an id has 64 hex digits",
+            "line 2, column 1 (id): a hex id must have 64 hex digits",
         ),
         ("a,bank-b,4.00,USD", "line 2, column 2 (creditor): 'bank-b' is not an account"),
         (

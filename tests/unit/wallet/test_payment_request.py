@@ -177,9 +177,9 @@ def test_a_donation_takes_any_amount_as_often_as_somebody_gives() -> None:
 @pytest.mark.control("PCI 3.2.1", "payment requests with a card number are not made")
 def test_a_request_with_a_card_number_is_not_made_but_an_earlier_one_is_read() -> None:
     shop = wallet_of(BANK_B)
-    with pytest.raises(NotSent, match="number of a payment card"):
+    with pytest.raises(NotSent, match="payment card number"):
         shop.request("12.50", "USD", "card 4111111111111111")
-    with pytest.raises(NotSent, match="number of a payment card"):
+    with pytest.raises(NotSent, match="payment card number"):
         shop.sign_badge(shop.account, "4111111111111111")
     earlier = structs.replace(shop.request("12.50", "USD", "order"), reference="4111111111111111")
     assert PaymentRequest.read(str(earlier)).reference == "4111111111111111"

@@ -69,7 +69,7 @@ def test_headers_and_results_at_their_largest_fit_their_bound() -> None:
 
 @pytest.mark.parametrize("name", [b"", b"tallystick", b"other/name", b"tallystick/" + b"x" * 50])
 def test_what_is_no_domain_tag_is_not_made_one(name: bytes) -> None:
-    with pytest.raises(ValueError, match="not a domain tag"):
+    with pytest.raises(ValueError, match="invalid domain tag"):
         Tag(name)
 
 

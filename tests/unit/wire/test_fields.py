@@ -38,10 +38,19 @@ def test_the_examples_have_no_fault(good: Transaction) -> None:
         (replace(CHANGE, joining=(replace(JOINS, name="bank\n"),)), "do not show"),
         (replace(CHANGE, joining=(replace(JOINS, id=NodeId(1_000)),)), "id is at most 999"),
         (replace(CHANGE, spares=(replace(SPARE, id=NodeId(1_000)),)), "id is at most 999"),
-        (replace(CHANGE, checkpoint_keys=CHANGE.checkpoint_keys[:1]), "not one for each member"),
-        (replace(CHANGE, checkpoint_keys=CHANGE.checkpoint_keys[::-1]), "not one for each member"),
-        (replace(CHANGE, joining=()), "not one for each member"),
-        (replace(SPARED, checkpoint_keys=CHANGE.checkpoint_keys[:1]), "not one for each member"),
+        (
+            replace(CHANGE, checkpoint_keys=CHANGE.checkpoint_keys[:1]),
+            "one checkpoint key per joining validator",
+        ),
+        (
+            replace(CHANGE, checkpoint_keys=CHANGE.checkpoint_keys[::-1]),
+            "one checkpoint key per joining validator",
+        ),
+        (replace(CHANGE, joining=()), "one checkpoint key per joining validator"),
+        (
+            replace(SPARED, checkpoint_keys=CHANGE.checkpoint_keys[:1]),
+            "one checkpoint key per joining validator",
+        ),
     ],
 )
 def test_a_fault_is_told_in_a_sentence(bad: Transaction, sentence: str) -> None:

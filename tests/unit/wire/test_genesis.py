@@ -120,46 +120,50 @@ def with_participant(index: int, **changes: object) -> Genesis:
 KEYS = sorted(spend_key(number).public_key.format() for number in (8, 9))
 
 FAULTS = {
-    "member id 1 stands 2 times": with_member(0, id=NodeId(1)),
-    "member name bank-b stands 2 times": with_member(0, name="bank-b"),
-    "belongs to participant 99, who is not listed": with_member(0, participant=ParticipantId(99)),
+    "validator id 1 appears 2 times": with_member(0, id=NodeId(1)),
+    "validator name bank-b appears 2 times": with_member(0, name="bank-b"),
+    "belongs to participant 99, which is not listed": with_member(0, participant=ParticipantId(99)),
     "the governor is participant 99": replace(GOOD, governor=ParticipantId(99)),
     "spare id": replace(GOOD, spares=(SpareEntry(NodeId(500), ParticipantId(1)),) * 2),
-    "is a member's id": replace(GOOD, spares=(SpareEntry(GOOD.members[0].id, ParticipantId(1)),)),
+    "is already used by a validator": replace(
+        GOOD, spares=(SpareEntry(GOOD.members[0].id, ParticipantId(1)),)
+    ),
     "spare 500 belongs to": replace(GOOD, spares=(SpareEntry(NodeId(500), ParticipantId(99)),)),
-    "spare 1000: a member's id": replace(
+    "spare id 1000 is too large": replace(
         GOOD, spares=(SpareEntry(NodeId(1_000), ParticipantId(1)),)
     ),
     "vote key": with_member(0, vote_key=GOOD.members[1].vote_key),
     "TLS key hash": with_member(0, tls_key_hash=GOOD.members[1].tls_key_hash),
-    "of small order": with_member(0, vote_key=b"\x01" + bytes(31)),
+    "has small order": with_member(0, vote_key=b"\x01" + bytes(31)),
     "not a canonical Ed25519 key": with_member(0, vote_key=b"\xff" * 32),
-    "participant id 2 stands 2 times": with_participant(0, id=ParticipantId(2)),
-    "participant name bank-a stands 2 times": with_participant(0, name="bank-a"),
+    "participant id 2 appears 2 times": with_participant(0, id=ParticipantId(2)),
+    "participant name bank-a appears 2 times": with_participant(0, name="bank-a"),
     "needs 2 signatures but has 1 keys": with_participant(0, threshold=2),
-    "are not sorted": with_participant(0, keys=tuple(reversed(KEYS))),
-    "sorted, each once": with_participant(0, keys=(KEYS[0], KEYS[0])),
+    "sorted in ascending order": with_participant(0, keys=tuple(reversed(KEYS))),
+    "must be unique and sorted": with_participant(0, keys=(KEYS[0], KEYS[0])),
     "is not a compressed secp256k1 point": with_participant(0, keys=(b"\x02" + bytes(32),)),
-    "name 'bank\\n' has characters": with_participant(0, name="bank\n"),
-    "or spaces at an end": with_participant(0, name=" bank"),
-    "asset USD stands 2 times": replace(GOOD, assets=(*GOOD.assets, GOOD.assets[0])),
+    "name 'bank\\n' contains non-printable": with_participant(0, name="bank\n"),
+    "leading or trailing spaces": with_participant(0, name=" bank"),
+    "asset USD appears 2 times": replace(GOOD, assets=(*GOOD.assets, GOOD.assets[0])),
     "the issuer of USD is participant 99": replace(
         GOOD, assets=(replace(GOOD.assets[0], issuer=ParticipantId(99)), GOOD.assets[1])
     ),
-    "is about asset GBP, which is not listed": replace(GOOD, rules=(RuleEntry(1, 1, "GBP", 0, 1),)),
-    "rule R07 has no code": replace(GOOD, rules=(RuleEntry(7, 1, "USD", 0, 1),)),
-    "R01 version 1 for USD, tier 0, stands 2 times": replace(
+    "refers to asset GBP, which is not listed": replace(
+        GOOD, rules=(RuleEntry(1, 1, "GBP", 0, 1),)
+    ),
+    "rule R07 is not supported": replace(GOOD, rules=(RuleEntry(7, 1, "USD", 0, 1),)),
+    "R01 version 1 for USD, tier 0, appears 2 times": replace(
         GOOD, rules=(*GOOD.rules, GOOD.rules[0])
     ),
-    "view_timeout_ms is above": replace(
+    "view_timeout_ms must not exceed": replace(
         GOOD, parameters=Parameters(view_timeout_ms=8_001, view_timeout_ms_max=8_000)
     ),
     "Expected `int` <= 8000": replace(GOOD, parameters=Parameters(view_timeout_ms_max=8_001)),
-    "window_ms is above": replace(
+    "window_ms must not exceed": replace(
         GOOD, parameters=Parameters(window_ms=60_000, max_validity_ms=59_999)
     ),
-    "does not fit its own types": replace(GOOD, lane=2**16),
-    "its own types: MALFORMED": replace(GOOD, members=()),
+    "has an invalid type or value": replace(GOOD, lane=2**16),
+    "invalid type or value: MALFORMED": replace(GOOD, members=()),
 }
 
 

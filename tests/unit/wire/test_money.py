@@ -85,7 +85,7 @@ def test_any_text_is_an_amount_or_is_refused(text: str, exponent: int) -> None:
 
 def test_zero_is_taken_only_where_it_is_asked_for() -> None:
     assert parse_amount("0", 2, minimum_minor=0) == 0
-    with pytest.raises(Refused, match=r"below 0\.05"):
+    with pytest.raises(Refused, match=r"below the minimum of 0\.05"):
         parse_amount("0.04", 2, minimum_minor=5)
 
 

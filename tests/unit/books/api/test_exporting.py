@@ -92,7 +92,7 @@ def test_the_file_has_a_name_that_is_safe_everywhere(stage: BooksStage, day: Eve
     ("query", "sentence"),
     [
         ("?format=xls", "format is one of json, csv, jsonl, xlsx."),
-        ("?period=2026-13", "A period is a year, a month or a day"),
+        ("?period=2026-13", "The period must be a year, a month or a day"),
         ("?period=2026&since=2026-01-01", "Name the period once"),
         ("?since=2026-01-02&until=2026-01-01", "until is before since."),
         ("?first_height=5&last_height=3", "A statement goes from a block to a later one."),

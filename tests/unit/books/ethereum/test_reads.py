@@ -125,7 +125,7 @@ async def test_logs_are_found_by_an_accounts_id_and_by_a_new_keys_address(
     assert [[each.payee for each in logs] for logs in found] == [[first]] * 3
     town.seal(town.replaces_keys(alice, key=900))  # now this key has two accounts
     await database.write(BlockWriter().write, town.blocks[-1:])
-    with pytest.raises(RpcError, match="could mean 2 accounts"):
+    with pytest.raises(RpcError, match="matches 2 accounts"):
         await ask(books, EVERYTHING, "transfers", Wanted(0, height, payees=frozenset({new})))
 
 

@@ -272,7 +272,7 @@ def test_a_card_number_is_no_reference_but_one_that_was_paid_before_is_found(
         visitor = Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
         form = {"payer": alice.account.hex(), "payee": bob.account.hex(), "asset": "USD"}
         page = visitor.send("/pay", **form, amount="12.50", id="5555 5555 5555 4444")
-        assert (page.status, "number of a payment card (…4444)" in page.text) == (400, True)
+        assert (page.status, "payment card number (…4444)" in page.text) == (400, True)
         assert "5555" not in re.sub(r"\b[0-9a-f]{64}\b", "", page.html)  # but in the random marks
         answer = visitor.send("/pay", **form, amount="12.50", id="4111 1111 1111 1111")
         assert "You had made this payment before" in visitor.open(answer.headers["location"]).text

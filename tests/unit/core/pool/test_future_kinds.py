@@ -14,5 +14,5 @@ def test_a_payment_that_may_wait_is_refused_until_a_level_has_it() -> None:
     )  # fmt: skip
     answer = lab.answer(0, lab.sign(payment, 1))
     assert (answer.state, answer.reason) == ("refused", RejectReason.NOT_AT_THIS_LEVEL)
-    assert "does not have this kind of transaction yet" in RejectReason.NOT_AT_THIS_LEVEL.sentence
+    assert "does not support this transaction type yet" in RejectReason.NOT_AT_THIS_LEVEL.sentence
     assert lab.answer(0, lab.sign(like, 1)).state == "final", "its id is still free"
