@@ -1,7 +1,9 @@
-"""One accident after the other, for as long as somebody likes: nothing that was accepted may be lost.
+"""Inject node failures for a given time, and check that no accepted payment is lost.
 
-Four banks pay without end. A node, half of the time the one that leads, is killed, stopped in order, or runs out of disk, log included; it comes back, and
-every payment that any bank was told is accepted must be settled by then. Full disks are small file systems, which only root may mount.
+Four banks send payments continuously. One node at a time is killed, stopped cleanly, or runs out of
+disk space for its data and log. At least half of the time it is the leader. After the node
+restarts, every payment that was reported as accepted must have settled. Full disks are simulated
+with small file systems, which requires root.
 """
 
 import argparse
@@ -24,38 +26,42 @@ from localnet.network import LocalNetwork, Running, Trouble, tail
 from localnet.town import Town
 
 PAUSE_S = 0.25
-"""Between two batches of ten of one bank: an hour leaves half a gigabyte with each."""
+"""The pause between one bank's batches of ten payments. At this rate, each node writes about half a
+gigabyte per hour.
+"""
 ROOM_MB = 4_096
-"""Of a disk that is not full."""
+"""The size of a simulated disk when it is not full."""
 HALT_SECONDS_MAX = 120.0
-"""From a full disk to the end of its node, which writes at each block."""
+"""How long a node may take to halt after its disk fills up. It writes on every block."""
 READY_SECONDS_MAX = 180.0
 
 
 @dataclass(frozen=True, slots=True)
 class SmallDisk:
-    """A file system in memory with the data and the log of one node."""
+    """An in-memory file system that holds one node's data and log."""
 
     mount: Path
 
     def resize(self, kilobytes: int) -> bool:
-        """False if more than that is in use."""
+        """Resize the file system. Return False if more than `kilobytes` is in use."""
         command = ["mount", "-o", f"remount,size={kilobytes}k", str(self.mount)]
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
     def fill(self) -> None:
-        """As if others had taken what was free."""
+        """Shrink the file system until it has no free space."""
         for _ in range(100):
             found = os.statvfs(self.mount)
             used_kb = (found.f_blocks - found.f_bfree) * found.f_frsize // 1024
             if self.resize(used_kb):
                 return
-        raise Trouble(f"{self.mount} grows faster than it can be filled")
+        raise Trouble(f"could not fill {self.mount}: its contents grow too quickly")
 
 
 @contextmanager
 def small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
-    """One for each member of a network that has not run yet; none where mounting is not allowed."""
+    """Mount a small disk for each validator of a network that has not been started. Yield no disks
+    if mounting is not permitted.
+    """
     disks: dict[str, SmallDisk] = {}
     try:
         for name in network.members if os.geteuid() == 0 else ():
@@ -81,17 +87,19 @@ def small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
 
 @dataclass(slots=True)
 class Campaign:
-    """What has happened so far."""
+    """A series of injected node failures, and its counters."""
 
     network: LocalNetwork
     disks: dict[str, SmallDisk]
     dice: random.Random
     played: Counter[str] = field(default_factory=Counter)
     looked_after: int = 0
-    """Accepted payments that were found settled."""
+    """The number of accepted payments that were confirmed as settled."""
 
     async def run(self, minutes: float) -> None:
-        """Accidents for so long, at least one of each kind. `Trouble` when one does more harm than it may."""
+        """Inject failures for `minutes`, including at least one of each kind. Raise `Trouble` if
+        the network does not recover correctly.
+        """
         kinds = ["kill -9", "stop", *(["full disk"] if self.disks else [])]
         town = Town(self.network, pause_s=PAUSE_S)
         await town.open()
@@ -109,10 +117,10 @@ class Campaign:
         self.looked_after += await town.settle_up()
         roots = await asyncio.to_thread(self.network.wait_same_state, self.network.members, 120.0)
         if len(set(roots.values())) != 1:
-            raise Trouble(f"members stand at different states: {roots}")
+            raise Trouble(f"the validators have different state roots: {roots}")
 
     async def _accident(self, kind: str) -> None:
-        """One node goes and comes back."""
+        """Take one node down and restart it."""
         await asyncio.sleep(self.dice.uniform(0.5, 3.0))
         leader = await asyncio.to_thread(self.network.leader)
         victim = self.dice.choice([leader, self.dice.choice(self.network.members)])
@@ -125,7 +133,7 @@ class Campaign:
                     self.network.signal, victim, signal.SIGTERM, READY_SECONDS_MAX
                 )
                 if status != 0:
-                    raise Trouble(f"{victim} was asked to stop and ended with {status}")
+                    raise Trouble(f"{victim} exited with status {status} after SIGTERM")
             case _:
                 await asyncio.to_thread(self._run_full, victim)
         await asyncio.sleep(self.dice.uniform(0.0, 3.0))
@@ -133,25 +141,31 @@ class Campaign:
         await asyncio.to_thread(self.network.wait_ready, victim, READY_SECONDS_MAX)
         self.played[kind] += 1
         print(
-            f"{sum(self.played.values()):4} {kind:9} {victim}{' (led)' if victim == leader else ''}: "
-            f"back after {time.monotonic() - began:.1f} s; {self.looked_after} payments looked after",
+            f"{sum(self.played.values()):4} {kind:9} "
+            f"{victim}{' (leader)' if victim == leader else ''}: recovered in "
+            f"{time.monotonic() - began:.1f} s; {self.looked_after} payments confirmed",
             flush=True,
         )
 
     def _run_full(self, victim: str) -> None:
-        """It halts, leaves word, and finds room when it comes back."""
+        """Fill a node's disk, check that it halts and writes a diagnosis, and then free the space
+        again.
+        """
         disk, running = self.disks[victim], self.network.running.pop(victim)
         disk.fill()
         try:
             status = running.process.wait(HALT_SECONDS_MAX)
             if status != 70:
-                raise Trouble(f"{victim} had a full disk and ended with {status}:\n{told(running)}")
+                raise Trouble(
+                    f"{victim} exited with unexpected status {status} when its disk was full:\n"
+                    f"{told(running)}"
+                )
             newest = max((disk.mount / "data" / "diagnosis").glob("halt-*.json"), default=None)
             if newest is None or not json.loads(newest.read_bytes())["sentence"]:
                 raise Trouble(f"{victim} halted without a diagnosis")
         except subprocess.TimeoutExpired:
             running.process.kill()
-            raise Trouble(f"{victim} goes on with a full disk:\n{told(running)}") from None
+            raise Trouble(f"{victim} kept running with a full disk:\n{told(running)}") from None
         finally:
             disk.resize(ROOM_MB * 1024)
 
@@ -163,7 +177,9 @@ def told(running: Running) -> str:
 
 
 def play(folder: Path, minutes: float, seed: int, engine: str = "pbft", base_port: int = 0) -> Campaign:  # fmt: skip
-    """A new network in `folder`, so many minutes of accidents, and what was counted."""
+    """Create a network in `folder`, inject failures for `minutes`, and return the campaign with its
+    counters.
+    """
     network = LocalNetwork.init(folder / "network", engine=engine, base_port=base_port)
     with small_disks(network) as disks:
         campaign = Campaign(network, disks, random.Random(seed))
@@ -180,10 +196,12 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
-    parser.add_argument("--base-port", type=int, default=0, help="0: the next that are free")
+    parser.add_argument(
+        "--base-port", type=int, default=0, help="first port of the network; 0 picks free ports"
+    )
     options = parser.parse_args(arguments)
     print(f"seed {options.seed}", flush=True)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # nodes and mounts are cleared away
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up nodes and mounts
     with tempfile.TemporaryDirectory(prefix="tallystick-accidents-") as folder:
         try:
             done = play(
@@ -193,9 +211,9 @@ def main(arguments: list[str]) -> int:
             print(f"error: {trouble}", file=sys.stderr)
             return 1
     if "full disk" not in done.played:
-        print("no full disks: only root may mount small ones")
+        print("skipped full disks: mounting them requires root")
     counted = ", ".join(f"{count} x {kind}" for kind, count in sorted(done.played.items()))
-    print(f"{counted}: all {done.looked_after} accepted payments are settled")
+    print(f"{counted}: all {done.looked_after} accepted payments settled")
     return 0
 
 

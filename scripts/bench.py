@@ -1,7 +1,9 @@
-"""The benches: `./scripts/bench` runs the first one, `./scripts/bench NAME` any of them, `./scripts/bench --list` names them.
+"""Runs the benchmarks: `./scripts/bench` runs the default one, `./scripts/bench NAME` runs another,
+and `./scripts/bench --list` lists them.
 
-A bench is a function from its own words on the command line to an exit status, in a file of its own, entered in `BENCHES`. It
-starts real processes, prints one table, and writes the same as JSON where `--json FILE` says.
+A benchmark is a function from its command-line arguments to an exit status. Each has its own module
+and an entry in `BENCHES`. It starts real processes and prints one table. `--json FILE` writes the
+same results as JSON.
 """
 
 import sys
@@ -27,51 +29,54 @@ from benches import (
 
 BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "settling": (
-        "payments per second, time to finality, and what a dead leader or a flood costs",
+        "throughput, time to finality, and the effect of a leader crash or overload",
         settling.main,
     ),
     "growth": (
-        "the same with 10,000, 100,000 and 1,000,000 accounts: memory, disk, start after a crash",
+        "throughput, memory, disk and restart time with 10,000 to 1,000,000 accounts",
         growth.main,
     ),
-    "join": ("what members pay while somebody joins from their snapshot", join.main),
+    "join": ("load on the validators while a new node downloads a snapshot", join.main),
     "books": (
-        "what the books cost the nodes, how far they lag, how fast they answer",
+        "the books service's load on the nodes, its lag and its response times",
         books.main,
     ),
     "cache": (
-        "what the books' cache saves, and what a greedy bank costs the others",
+        "the effect of the books service's cache, and of one bank's heavy use on others",
         cache.main,
     ),
     "kinds": (
-        "what one payment costs a member, by kind and level, in pairs within one process",
+        "a validator's cost per payment by kind and protocol level, compared in one process",
         kinds.main,
     ),
     "requests": (
-        "how long paying a request takes, beside a plain payment",
+        "time to pay a payment request, compared with a plain payment",
         requests.main,
     ),
-    "ids": ("what a payment under an id of one's own costs more than one without", ids.main),
+    "ids": ("extra cost of a payment with an idempotency key", ids.main),
     "iso": (
-        "payments a second from a file of ISO 20022 messages to its last answer, and the hub's memory",
+        "ISO 20022 throughput from input file to last response, and the gateway's memory",
         iso.main,
     ),
     "iso20022": (
-        "time and memory that checking a file of orders takes, by their number",
+        "time and memory to validate a file of payment orders, by file size",
         iso20022.main,
     ),
-    "fraud": ("how long a fraud score takes, and what the service costs the network", fraud.main),
+    "fraud": ("fraud scoring latency, and the fraud service's effect on the network", fraud.main),
     "web3": (
-        "JSON-RPC requests a second that the web3 server answers while payments settle",
+        "JSON-RPC throughput of the web3 server while payments settle",
         web3.main,
     ),
     "amlsim": (
-        "precision and recall of fraud models on a sample of IBM's AMLSim, with and without its leak",
+        (
+            "precision and recall of fraud models on IBM's AMLSim sample, with and without its "
+            "data leak"
+        ),
         amlsim.main,
     ),
-    "disk": ("how much disk a block and a payment take, at a node and in the books", disk.main),
+    "disk": ("disk use per block and per payment, on a node and in the books service", disk.main),
     "endurance": (
-        "disk and memory of members that prune, under full load for as long as you like",
+        "disk and memory use of pruning validators under sustained full load",
         endurance.main,
     ),
 }

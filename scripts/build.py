@@ -1,6 +1,8 @@
-"""Builds the wheel of this checkout, for this Python and kind of machine, and the list of its components (CycloneDX).
+"""Build the wheel for this Python version and platform, and its software bill of materials (SBOM)
+in CycloneDX format.
 
-The list lies beside the wheel, and in it as `*.dist-info/sboms/tallystick.cdx.json`, where PEP 770 has scanners look.
+The SBOM is written next to the wheel, and inside it as `*.dist-info/sboms/tallystick.cdx.json` (PEP
+770).
 """
 
 import argparse
@@ -18,7 +20,7 @@ NAME: Final = "tallystick.cdx.json"
 
 
 def build(target: Path) -> tuple[Path, Path]:
-    """(wheel, list of components) in the folder `target`."""
+    """Build the wheel and its SBOM in `target`, and return both paths."""
     listed = components.of_wheel()
     target.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as folder:
@@ -49,7 +51,10 @@ def run(*command: str) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "--out", type=Path, default=ROOT / "dist", help="folder for both files; dist"
+        "--out",
+        type=Path,
+        default=ROOT / "dist",
+        help="output directory for both files (default: dist)",
     )
     for path in build(parser.parse_args().out):
         print(f"built {path}")

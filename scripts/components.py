@@ -1,7 +1,9 @@
-"""Lists what a build is made of, as a CycloneDX document (ECMA-424), checked against the format's own schema.
+"""Generates a software bill of materials (SBOM) as a CycloneDX document (ECMA-424), validated
+against the CycloneDX schema.
 
-Python packages, their versions and licences are what CycloneDX's own tool finds in `.venv`, which `requirements-dev.lock` pins. Added are the files of others
-in this repository (`vendored.toml`) and the npm packages inside the verifier (`docs/verifier/package-lock.json`).
+The CycloneDX tool reads the Python packages, versions and licences from `.venv`, which
+`requirements-dev.lock` pins. This module adds the vendored third-party files (`vendored.toml`) and
+the npm packages bundled in the verifier (`docs/verifier/package-lock.json`).
 """
 
 import base64
@@ -36,7 +38,9 @@ VERSION: Final = SchemaVersion.V1_6
 
 
 def of_wheel() -> str:
-    """The components of the Python package: what it needs, what its extras need (scope `optional`), and the files of others inside."""
+    """Return the SBOM of the Python package: its dependencies, those of its extras (scope
+    `optional`), and its vendored files.
+    """
     command = (Path(sys.executable).with_name("cyclonedx-py"), "environment", sys.executable)
     found = subprocess.run(
         [*command, "--output-reproducible", "--no-validate"],
@@ -54,7 +58,7 @@ def of_wheel() -> str:
     for name in needs:
         is_always = name in always
         parts[name].scope = ComponentScope.REQUIRED if is_always else ComponentScope.OPTIONAL
-        parts[name].external_references.clear()  # its package URL leads to all of them
+        parts[name].external_references.clear()  # the package URL is sufficient
     others = list(vendored())
     bom = _bom([parts[name] for name in needs] + others, [parts[name] for name in direct] + others)
     for name, wanted in needs.items():
@@ -63,13 +67,13 @@ def of_wheel() -> str:
 
 
 def of_javascript() -> str:
-    """The components of the verifier's page and of the npm package, which hold the same libraries."""
+    """Return the SBOM of the verifier page and the npm package, which bundle the same libraries."""
     packages = list(npm_packages())
     return _written(_bom(packages, packages))
 
 
 def vendored() -> Iterator[Component]:
-    """Files of others in this repository, by their packages."""
+    """Yield one component for each vendored third-party package, with its files."""
     for package in tomllib.loads(VENDORED.read_text("utf-8"))["package"]:
         part = _npm(package["name"], package["version"], package["licence"])
         for name in package["files"]:
@@ -84,7 +88,9 @@ def vendored() -> Iterator[Component]:
 
 
 def npm_packages() -> Iterator[Component]:
-    """What `docs/verifier` takes from npm into its page, with the hashes that npm checks."""
+    """Yield the npm packages that `docs/verifier` bundles into its page, with npm's integrity
+    hashes.
+    """
     for place, package in json.loads(NPM_LOCK.read_text("utf-8"))["packages"].items():
         if place and not package.get("dev"):
             kind, _, digest = package["integrity"].partition("-")
@@ -109,7 +115,9 @@ def _npm(name: str, version: str, licence: str) -> Component:
 
 
 def _needs(left: dict[str, set[str]]) -> dict[str, set[str]]:
-    """What each installed package needs on this Python, beginning with those in `left`, which are given with their extras."""
+    """Return the dependencies of each installed package on this Python version, starting from
+    `left`, which maps package names to their extras.
+    """
     needs: dict[str, set[str]] = {}
     seen: dict[str, set[str]] = {}
     while left:
@@ -126,7 +134,7 @@ def _needs(left: dict[str, set[str]]) -> dict[str, set[str]]:
 
 
 def _bom(parts: list[Component], direct: list[Component]) -> Bom:
-    """`direct`: what we need ourselves."""
+    """Build an SBOM from `parts`. `direct` lists Tallystick's direct dependencies."""
     ours = Component(
         name="tallystick",
         version=tallystick.__version__,
@@ -141,10 +149,12 @@ def _bom(parts: list[Component], direct: list[Component]) -> Bom:
 
 
 def _written(bom: Bom) -> str:
-    """The document, without its random number and the time, so that the same build has the same list. Raises if the schema forbids it."""
+    """Serialize an SBOM without its serial number and timestamp, so that builds are reproducible.
+    Raise `ValueError` if it violates the schema.
+    """
     document = json.loads(make_outputter(bom, OutputFormat.JSON, VERSION).output_as_string())
     del document["serialNumber"], document["metadata"]["timestamp"]
     text = json.dumps(document, indent=2, sort_keys=True) + "\n"
     if (fault := JsonStrictValidator(VERSION).validate_str(text)) is not None:
-        raise ValueError(f"the list of components breaks the schema of CycloneDX: {fault}")
+        raise ValueError(f"the SBOM does not conform to the CycloneDX schema: {fault}")
     return text

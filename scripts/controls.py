@@ -1,7 +1,9 @@
-"""Leads auditors from a control to the tests that show it.
+"""Map compliance controls to the tests that demonstrate them.
 
-Tests carry marks, `@pytest.mark.control("PCI 8.2.1", "what it shows")`; `controls.toml` says what each control asks, and of whom. Without a name, this writes
-`docs/evidence/controls.md`; with names ("PCI 8", "GDPR 17", "AML R01"), it runs the tests of these controls.
+Tests are marked with `@pytest.mark.control("PCI 8.2.1", "what it shows")`, and `controls.toml`
+lists what each control requires and who is responsible. Without arguments, this script regenerates
+`docs/evidence/controls.md`. With control names ("PCI 8", "GDPR 17", "AML R01"), it runs the tests
+for those controls.
 """
 
 import argparse
@@ -38,7 +40,7 @@ What software cannot answer, or not alone, stands below each table with who has 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A test that shows something of a control."""
+    """A `control` marker that links a test to a compliance control."""
 
     control: str
     shows: str
@@ -47,7 +49,9 @@ class Mark:
 
 
 def marks() -> Iterator[Mark]:
-    """All marks in the tests, by files. They are read as text, so nothing is imported."""
+    """Yield all `control` markers in the tests, in file order. The files are parsed, not
+    imported.
+    """
     for path in sorted((ROOT / "tests").rglob("test_*.py")):
         text = path.read_text("utf-8")
         if "pytest.mark.control(" not in text:
@@ -61,7 +65,9 @@ def marks() -> Iterator[Mark]:
 
 
 def page() -> str:
-    """The page's text. `ValueError` for a mark of a control that is not in the catalogue, and for a control that nothing answers."""
+    """Return the text of controls.md. Raise `ValueError` if a marker names an unknown control, or
+    if a control has no evidence.
+    """
     shown = defaultdict(list)
     for mark in marks():
         shown[mark.control].append(f"[{mark.shows}](../../{mark.path})")
@@ -77,7 +83,9 @@ def page() -> str:
             if who := control.get("people"):
                 people.append(f"| {number} | {control['asks']} | {who} |")
             if not (tests or command or who):
-                raise ValueError(f"{name} {number}: no test, no command, and nobody to ask")
+                raise ValueError(
+                    f"control {name} {number} has no test, command or responsible party"
+                )
         parts.append(
             f"## {chapter['title']}\n\n{chapter['about']}\n\n| control | asks that | shown by |\n|---|---|---|\n"
             + "\n".join(rows)
@@ -86,12 +94,14 @@ def page() -> str:
             + "\n"
         )
     if shown:
-        raise ValueError(f"controls.toml lacks {', '.join(sorted(shown))}")
+        raise ValueError(f"controls missing from controls.toml: {', '.join(sorted(shown))}")
     return "\n".join(parts)
 
 
 def chosen(wanted: Sequence[str]) -> list[str]:
-    """The tests of these controls and of all below them, as pytest names them. "PCI 8.2" does not mean PCI 8.20."""
+    """Return the pytest ids of the tests for these controls and their subcontrols. "PCI 8.2" does
+    not match PCI 8.20.
+    """
     below = re.compile(
         "|".join(f"{re.escape(each.strip())}(?![0-9A-Za-z])" for each in wanted), re.IGNORECASE
     )
@@ -104,11 +114,14 @@ def chosen(wanted: Sequence[str]) -> list[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("control", nargs="*", help='such as "PCI 8.2.5" or "PCI 8"')
+    parser.add_argument(
+        "control", nargs="*", help='a control or chapter, such as "PCI 8.2.5" or "PCI 8"'
+    )
     parser.add_argument(
         "--services",
         action="store_true",
-        help="also tests with real servers, which are installed (root on Debian)",
+        help="also run tests that need real servers, and install those servers (requires root on "
+        "Debian)",
     )
     options = parser.parse_args()
     if not options.control:
@@ -117,7 +130,7 @@ def main() -> int:
         return 0
     if not (tests := chosen(options.control)):
         print(
-            f"no test has a mark of {' or '.join(options.control)}: see {PAGE.relative_to(ROOT)}",
+            f"no test is marked with {' or '.join(options.control)}; see {PAGE.relative_to(ROOT)}",
             file=sys.stderr,
         )
         return 2

@@ -1,7 +1,9 @@
-"""Publishes the wire formats' worked vectors: `tests/vectors/formats.json`, and the hex in `docs/formats.md`.
+"""Generates the test vectors for the wire formats: `tests/vectors/formats.json` and the hex values
+in `docs/formats.md`.
 
-Run `.venv/bin/python scripts/formats.py` after a format was changed on purpose; a test fails while the files and the code differ.
-The state root is that of the small map below, not of an execution: what the contracts keep is not a matter of the wire.
+Run `.venv/bin/python scripts/formats.py` after an intentional format change. A test fails while the
+files and the code disagree. The state root comes from a small example map, not from executing
+transactions, because the contracts' state is not part of the wire format.
 """
 
 import re
@@ -112,7 +114,9 @@ def transaction_vector(network: Network, transaction: Transaction) -> dict[str, 
 
 
 def refused_vectors(raw: bytes) -> dict[str, Any]:
-    """Bytes that no node takes, each with its reason. `raw` is the transfer above."""
+    """Return invalid encodings of the example transfer `raw`, each with the reason code that a node
+    reports.
+    """
     amount = b"\xce\x00\x01\xe8\x93"
     shorter = msgspec.msgpack.encode(msgspec.msgpack.decode(raw)[:-1])
     return {
@@ -128,7 +132,9 @@ def refused_vectors(raw: bytes) -> dict[str, Any]:
 
 
 def state_vectors() -> tuple[dict[str, Any], bytes]:
-    """Leaves, a bucket, a map that has split, a proof of presence and one of absence; the map's root."""
+    """Return the state map vectors and the map's root. They cover leaves, a bucket, a split map, an
+    inclusion proof and a non-inclusion proof.
+    """
     seed, height = b"\x5e" * 16, 7
     account, value = b"account/" + b"\xac" * 20, b"\x01\x02\x03"
     blind = blind_of(seed, height)
@@ -178,7 +184,9 @@ def merkle_vectors() -> dict[str, Any]:
 
 
 def signed_vectors(network: Network, link: Link, parent: Link) -> dict[str, Any]:
-    """Every message that a vote key signs, by member 0 (seed 0x10, 32 times)."""
+    """Return every kind of message that a vote key signs, signed by validator 0 (seed: byte 0x10
+    repeated 32 times).
+    """
     place = network.chain, LANE, EPOCH
     other = Link(sha256(b"other").digest())
     messages = {
@@ -201,7 +209,9 @@ def signed_vectors(network: Network, link: Link, parent: Link) -> dict[str, Any]
 def evidence_pair(
     network: Network, epoch: int, signer: int, place: tuple[Kind, View, Height], *said: Said
 ) -> Evidence:
-    """Both statements, signed by this member for this place."""
+    """Return equivocation evidence: two conflicting statements signed by one validator for the same
+    position.
+    """
     kind, view, height = place
     key, where = vote_key(0x10 + signer), (network.chain, LANE, Epoch(epoch))
     draft = Evidence(1, *where, NodeId(signer), kind, view, height, *sorted_pair(*said))
@@ -213,7 +223,9 @@ def evidence_pair(
 
 
 def evidence_vectors(network: Network, link: Link, parent: Link) -> dict[str, Any]:
-    """Member 0 COMMITs to two blocks, and leaves for view 1 with and without a certificate."""
+    """Return evidence vectors in which validator 0 sends COMMIT for two blocks, and a view change
+    for view 1 both with and without a certificate.
+    """
     unsigned, other = bytes(64), Link(sha256(b"other").digest())
     blocks = [about_block(each, parent, unsigned) for each in (link, other)]
     shown = about_view(Phase.COMMIT, VIEW, HEIGHT, link, unsigned)
@@ -230,7 +242,9 @@ def evidence_vectors(network: Network, link: Link, parent: Link) -> dict[str, An
 def block_vectors(
     network: Network, transactions: Sequence[Transaction], state_root: bytes
 ) -> dict[str, Any]:
-    """One block of three payments, its receipts, a receipt through a later block, and one of the next epoch."""
+    """Return vectors for a block of three transactions: its receipts, a receipt anchored in a later
+    block, and a receipt from the next epoch.
+    """
     transactions = transactions[:3]
     outcomes = example_outcomes(network, transactions)
     ordered = Tree([body_id(encode(each)) for each in transactions])
@@ -294,7 +308,9 @@ def block_vectors(
 def epoch_vectors(
     network: Network, paid: Transaction, parent: Header, parent_result: Result, history: Log
 ) -> dict[str, Any]:
-    """Block 3 closes epoch 0; a receipt of block 4, which the members of epoch 1 signed; and the spare's two PREPAREs there."""
+    """Return vectors for an epoch change: block 3 closes epoch 0, the validators of epoch 1 certify
+    a receipt in block 4, and the spare sends two conflicting PREPAREs for that block.
+    """
     members, activation = members_of_epoch_1(network), example_changes(network)[1]
     above, empty = link_of(parent, parent_result), Tree([]).root
     history.append(leaf_hash(above))
@@ -326,7 +342,7 @@ def epoch_vectors(
 
 
 def second_vectors(network: Network) -> dict[str, Any]:
-    """Receipts of version 2."""
+    """Return the vectors for version 2 receipts."""
     make = Maker(network)
     receipt = receipt2(make, make.transfer(), ALLOWED)
     waited = receipt2(make, example_payment(network), OVER, A_DAY_LATER, cause=Cause.RELEASED)
@@ -345,7 +361,9 @@ def second_vectors(network: Network) -> dict[str, Any]:
 
 
 def segment_vectors() -> dict[str, Any]:
-    """One row of a backup, sealed. A real file's data key is random."""
+    """Return the vector for an encrypted backup segment with one row. Real segments use a random
+    data key.
+    """
     key, data_key, name = b"\x4b" * 32, b"\xd4" * 32, "rows-000000.seg"
     plain = SEGMENT.encode([(b"m/final", bytes(40))])
     return {
@@ -358,7 +376,9 @@ def segment_vectors() -> dict[str, Any]:
 
 
 def record_vectors(state: dict[str, Any], proof: bytes) -> dict[str, Any]:
-    """Files about the state after block 1: the account's record, and that there is no asset/EUR."""
+    """Return state record proofs after block 1: one for the account's record, and one that
+    asset/EUR does not exist.
+    """
     block, split, account = BLOCK_PROOF.decode(proof), state["split"], state["leaves"][1]
     shown = {
         "present": (account["key"], account["value"], account["blind"], split["proof_of_account"]),
@@ -373,7 +393,7 @@ def record_vectors(state: dict[str, Any], proof: bytes) -> dict[str, Any]:
 
 
 def vectors() -> dict[str, Any]:
-    """Everything that is published, bytes still as bytes."""
+    """Return all published vectors, with binary values as `bytes`."""
     network = Network()
     transactions = example_transactions(network)
     state, state_root = state_vectors()
@@ -411,7 +431,7 @@ def vectors() -> dict[str, Any]:
 
 
 def in_hex(value: Any) -> Any:
-    """The same with bytes as lower-case hex: what the file holds."""
+    """Recursively convert `bytes` values to lowercase hex, as the JSON file stores them."""
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, dict):
@@ -430,7 +450,9 @@ _FENCE = re.compile(r"```vectors\n.*?```", re.DOTALL)
 
 
 def filled_page(page: str, published: dict[str, Any]) -> str:
-    """The page with every `name = …` in a `vectors` block set to the published value. KeyError for an unknown name."""
+    """Return `page` with every `name = …` line in a `vectors` block set to the published value.
+    Raise `KeyError` for an unknown name.
+    """
     plain = in_hex(published)
 
     def value_of(match: re.Match[str]) -> str:

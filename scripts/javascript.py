@@ -1,6 +1,8 @@
-"""Builds the npm package `tallystick` from `docs/verifier`: two files without a dependency, for Node and for browsers.
+"""Builds the npm package `tallystick` from `docs/verifier`, with one dependency-free bundle for
+Node and one for browsers.
 
-They hold the readable modules and the pinned noble libraries, joined by esbuild and not minified. `npm pack build/javascript` makes the file that npm installs.
+esbuild bundles the source modules and the pinned noble libraries without minifying them. Run
+`npm pack build/javascript` to create the tarball.
 """
 
 import hashlib
@@ -21,7 +23,9 @@ FACES: Final = {
 
 
 def build() -> Path:
-    """The package's folder, made anew if any source is newer. `CannotBuild` says why not."""
+    """Build the package if its sources have changed, and return its directory. Raise `CannotBuild`
+    on failure.
+    """
     if (why := verifier.missing()) is not None:
         raise verifier.NotInstalled(why)
     with verifier.alone():

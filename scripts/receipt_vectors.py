@@ -1,8 +1,10 @@
-"""Publishes receipts with their verdicts, for whoever writes another verifier: `tests/vectors/receipts.json`.
+"""Generates `tests/vectors/receipts.json`: receipts with their expected verification results, for
+testing other verifier implementations.
 
-Run `.venv/bin/python scripts/receipt_vectors.py` after a format was changed on purpose. Decided here: the texts that are no
-receipt, and the genuine receipts whose every byte is flipped. Each expectation is the Python verifier's, and the generator
-stops where that is not the step the example was made for. How to read the file: `docs/formats.md`, section 9.
+Run `.venv/bin/python scripts/receipt_vectors.py` after an intentional format change. This module
+adds the malformed files and selects the valid receipts in which every byte is flipped in turn. The
+expected results come from the Python verifier, and generation fails if an example does not fail at
+its intended step. `docs/formats.md`, section 9, describes the file.
 """
 
 import sys
@@ -35,7 +37,7 @@ FLIP: Final = 0x01
 
 
 def verdict_on(file: bytes, verifier: Verifier) -> Verdict | Refused:
-    """What the Python verifier says of a file."""
+    """Return the Python verifier's result for a file."""
     try:
         receipt = receipt_from_bytes(file)
     except Refused as refusal:
@@ -44,7 +46,7 @@ def verdict_on(file: bytes, verifier: Verifier) -> Verdict | Refused:
 
 
 def expected(verdict: Verdict | Refused) -> dict[str, Any]:
-    """The published form of a verdict."""
+    """Convert a verification result to its published form."""
     if isinstance(verdict, Refused):
         return {"verified": False, "exit_code": EXIT_NOT_VERIFIED, "refused": verdict.reason.code}
     said: dict[str, Any] = {"verified": verdict.ok, "exit_code": verdict.exit_code}
@@ -62,13 +64,14 @@ def expected(verdict: Verdict | Refused) -> dict[str, Any]:
 
 
 def short(verdict: Verdict | Refused) -> str:
-    """The code of a refusal, the step that fails, or VERIFIED."""
+    """Summarize a result as the parse error's code, the name of the failed step, or VERIFIED."""
     if isinstance(verdict, Refused):
         return verdict.reason.code
     return "VERIFIED" if verdict.failed is None else verdict.failed.name
 
 
-# Texts of one genuine receipt that are not its one text. Each: what stands there first, what is put there, the code.
+# Non-canonical and malformed variants of a valid receipt, each as (original text, replacement,
+# expected code).
 SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
     "two spaces after a colon": ('"version": 1', '"version":  1', "NON_CANONICAL"),
     "a tab in the indent": ('  "version"', '\t"version"', "NON_CANONICAL"),
@@ -111,11 +114,13 @@ SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
 
 
 def spellings(good: bytes) -> Iterator[tuple[str, bytes, str]]:
-    """(name, file, code) of every text that is none."""
+    """Yield (name, file, expected code) for each malformed or non-canonical variant of the receipt
+    `good`.
+    """
     text = good.decode()
     for name, (found, put, code) in SPELLINGS.items():
         if found not in text:
-            raise ValueError(f"{name}: {found!r} stands nowhere")
+            raise ValueError(f"{name}: {found!r} does not occur in the receipt")
         yield name, text.replace(found, put, 1).encode(), code
     yield "upper-case hex digits", upper_hex(text).encode(), "NON_CANONICAL"
     yield "no final line feed", good[:-1], "NON_CANONICAL"
@@ -132,14 +137,16 @@ def spellings(good: bytes) -> Iterator[tuple[str, bytes, str]]:
 
 
 def edit_of(good: bytes, file: bytes) -> dict[str, Any]:
-    """How the first receipt becomes `file`: at byte `at`, `remove` bytes give way to `insert`."""
+    """Describe `file` as an edit of `good`: at offset `at`, replace `remove` bytes with
+    `insert`.
+    """
     at = shared(good, file)
     tail = shared(good[at:][::-1], file[at:][::-1])
     return {"at": at, "remove": len(good) - tail - at, "insert": file[at : len(file) - tail].hex()}
 
 
 def shared(left: bytes, right: bytes) -> int:
-    """How many bytes both begin with."""
+    """Return the length of the common prefix of two byte strings."""
     differ = (at for at, (one, two) in enumerate(zip(left, right, strict=False)) if one != two)
     return next(differ, min(len(left), len(right)))
 
@@ -150,7 +157,9 @@ def upper_hex(text: str) -> str:
 
 
 def flips(good: bytes, verifier: Verifier) -> list[list[Any]]:
-    """For each byte of the file in turn, what is said of the file with that byte's lowest bit changed: runs of equal answers."""
+    """Flip the lowest bit of each byte of the file in turn, and return the verification results,
+    run-length encoded.
+    """
     answers = []
     for at in range(len(good)):
         changed = good[:at] + bytes([good[at] ^ FLIP]) + good[at + 1 :]
@@ -164,7 +173,9 @@ def examples() -> list[Example]:
 
 
 def cases() -> Iterator[dict[str, Any]]:
-    """Every receipt and every text with its verdict. `ValueError` where the Python verifier sees it otherwise."""
+    """Yield every test case with its expected result. Raise `ValueError` if the Python verifier
+    disagrees with a case.
+    """
     verifiers = {name: Verifier(genesis) for name, genesis in geneses().items()}
     made = examples()
     for example in made:
@@ -192,7 +203,7 @@ def cases() -> Iterator[dict[str, Any]]:
 
 
 def vectors() -> dict[str, Any]:
-    """Everything but the flipped bytes, which take a minute."""
+    """Return all vectors except the bit flips, which take a minute to compute."""
     files = {name: genesis_to_json(genesis).decode() for name, genesis in geneses().items()}
     for file in files.values():
         genesis_from_json(file.encode())
@@ -200,7 +211,7 @@ def vectors() -> dict[str, Any]:
 
 
 def flipped() -> dict[str, Any]:
-    """One run-length list for each genuine receipt whose bytes are flipped."""
+    """Return the run-length encoded bit flip results for each receipt in `FLIPPED`."""
     named = {example.name: example for example in examples()}
     all_geneses = geneses()
     return {

@@ -1,6 +1,6 @@
-"""Plays one seed of the simulator again and tells its story: what was drawn, what happened, what broke.
+"""Replay one simulator seed, and print its plan, its event log and any violated invariant.
 
-The same seed gives the same story, byte for byte, on every machine and in every process.
+The same seed gives byte-identical output on every machine and in every process.
 """
 
 import argparse
@@ -21,10 +21,10 @@ def main() -> int:
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
     parser.add_argument(
         "--with", dest="changes", action="append", default=[], metavar="CHANGE",
-        help="play a smaller plan: members=N, chaos=MS, without=FAULT, no-hostile, ...; may be repeated",
+        help="reduce the plan: members=N, chaos=MS, without=FAULT, no-hostile, ...; may be repeated",
     )  # fmt: skip
-    parser.add_argument("--last", type=int, default=80, metavar="N", help="lines of the story (80); 0 for all")  # fmt: skip
-    parser.add_argument("--node", help="only this host's lines, such as node-2")
+    parser.add_argument("--last", type=int, default=80, metavar="N", help="print the last N log lines, or 0 for all (default: 80)")  # fmt: skip
+    parser.add_argument("--node", help="print only the lines of this host, such as node-2")
     options = parser.parse_args()
 
     try:

@@ -1,7 +1,9 @@
-"""`./scripts/services NAME` installs and starts a server that a bank would have beside its node, on loopback; `stop NAME` ends it.
+"""Installs and runs third-party servers on loopback: `./scripts/services NAME` starts one, and
+`stop NAME` stops it.
 
-Without a name it says what runs. Each server is a file in `servers/`, entered in `SERVERS`. Its data stays between runs until
-`--anew` removes it. Not here: how a process is started, found again and ended (`servers.keeping`).
+Without a name, it lists the servers and their status. Each server has a module in `servers/` and an
+entry in `SERVERS`. Its data is kept between runs unless `--anew` is given. Process management is in
+`servers.keeping`.
 """
 
 import argparse
@@ -28,34 +30,38 @@ from servers import (
 from servers.keeping import Kept, kept_folder
 
 Start: TypeAlias = Callable[[Kept, int, Path | None], list[str]]
-"""`start(kept, port, network)` has a server running and returns the lines that say how to use it. Port 0 is its usual one; `network` is the
-folder of the network beside it, if one was named."""
+"""A function `start(kept, port, network)` that starts a server and returns usage instructions. Port
+0 selects the previous or default port, and `network` is the network's directory, if one was given.
+"""
 
 SERVERS: dict[str, tuple[str, Start]] = {
     "haproxy": ("HAProxy, one address for all nodes of a network", haproxy.start),
-    "kafka": ("Kafka, one broker, for the events of `tallystick relay`", kafka.start),
+    "kafka": ("Kafka, a single broker for the events of `tallystick relay`", kafka.start),
     "keycloak": (
-        "Keycloak, the issuer of a bank's tokens, for apps and people",
+        "Keycloak, a bank's identity provider for apps and users",
         keycloak_realms.start,
     ),
-    "nginx": ("nginx, before the pages of a network's books", nginx.start),
+    "nginx": ("nginx, a reverse proxy for the books service's web pages", nginx.start),
     "postgres": (
-        "PostgreSQL for the books: a primary with a replica; --ha: three that fail over",
+        "PostgreSQL for the books service: primary and replica, or failover with --ha",
         postgres.start,
     ),
     "redis": (
-        "Redis, for the books' cache and limits that several servers share",
+        "Redis, for the books service's cache and shared rate limits",
         redis_server.start,
     ),
-    "prometheus": ("Prometheus and Alertmanager, for a network's alarms", prometheus.start),
+    "prometheus": (
+        "Prometheus and Alertmanager, for a network's metrics and alerts",
+        prometheus.start,
+    ),
 }
-"""Name → what it is, and its function."""
+"""The description and start function of each server, by name."""
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="./scripts/services",
-        description="Install and start real servers on loopback, for trying out and for tests.",
+        description="Install and start third-party servers on loopback, for evaluation and tests.",
         epilog="\n".join(f"  {name:10} {what}" for name, (what, _) in SERVERS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -63,55 +69,58 @@ def _parser() -> argparse.ArgumentParser:
         "words",
         nargs="*",
         metavar="NAME",
-        help="which to start, or: stop NAME (default: list them)",
+        help="the servers to start, or `stop NAME` (default: list the servers)",
     )
-    parser.add_argument("--folder", type=Path, help="where their data lies")
+    parser.add_argument("--folder", type=Path, help="directory for the servers' data")
     parser.add_argument(
-        "--port", type=int, default=0, help="the first of its ports (default: as last time)"
+        "--port", type=int, default=0, help="the server's first port (default: the previous one)"
     )
     parser.add_argument(
         "--network",
         type=Path,
         metavar="DIR",
-        help="folder of the network beside it, for those that want to know",
+        help="directory of the network, for servers that connect to one",
     )
-    parser.add_argument(
-        "--anew", action="store_true", help="remove the data of an earlier run first"
-    )
+    parser.add_argument("--anew", action="store_true", help="delete the data of earlier runs first")
     parser.add_argument(
         "--ha",
         action="store_true",
-        help="postgres: three servers under Patroni, of which any one may fail",
+        help="postgres only: run three servers under Patroni, with automatic failover",
     )
     parser.add_argument(
         "--crash",
         choices=("primary", "replica", "etcd"),
-        help="with --ha: end one of them as a power cut does",
+        help="with --ha: kill one server to simulate a power failure",
     )
     return parser
 
 
 def _start_of(name: str, options: argparse.Namespace) -> Start:
-    """What the options ask of this server."""
+    """Return the function that carries out the options for this server."""
     if options.crash:
         return partial(patroni.crash, options.crash)
     return patroni.start if options.ha else SERVERS[name][1]
 
 
 def network_in(named: Path | None) -> Path | None:
-    """The folder of a network, which people name by itself or by its network.json. `Trouble` if there is none."""
+    """Resolve `--network`, which names a directory or its network.json, to the directory. Raise
+    `Trouble` if it contains no network.
+    """
     if named is None:
         return None
     folder = named.parent if named.name == "network.json" else named
     if not (folder / "network.json").is_file():
         raise Trouble(
-            f"--network {named}: there is no network.json. `tallystick network init` makes a network"
+            f"--network {named}: network.json not found; create a network with `tallystick "
+            "network init`"
         )
     return folder
 
 
 def make_open(folder: Path) -> None:
-    """Make the folder, and those above it that are missing, so that others may enter; root's umask often forbids that."""
+    """Create `folder` and its parents so that other users can enter them, regardless of root's
+    umask.
+    """
     before = os.umask(0o022)
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -122,7 +131,9 @@ def make_open(folder: Path) -> None:
 
 
 def closed_above(folder: Path) -> Path | None:
-    """The nearest folder on the way that only its owner or group may enter: a server that runs as its own user would not find its files."""
+    """Return the nearest directory on the path to `folder` that other users cannot enter, or None.
+    A server that runs as its own user could not reach its files through it.
+    """
     for each in (folder, *folder.parents):
         if each.is_dir() and not each.stat().st_mode & stat.S_IXOTH:
             return each
@@ -130,22 +141,25 @@ def closed_above(folder: Path) -> Path | None:
 
 
 def kept_of(folder: Path) -> Kept:
-    """The server of this folder. `Trouble` if another user started it there: its processes could not be seen, nor ended."""
+    """Return the server directory for `folder`. Raise `Trouble` if it belongs to another user,
+    whose processes could not be listed or stopped.
+    """
     with contextlib.suppress(FileNotFoundError):
         try:
             list(folder.iterdir())
         except PermissionError:
             raise Trouble(
-                f"only its owner and root may enter {folder}: run this with sudo, or choose another --folder"
+                f"permission denied for {folder}; run this command with sudo, or choose "
+                "another --folder"
             ) from None
     return Kept(folder)
 
 
 def _list(folder: Path) -> None:
-    """Print each server and whether it runs."""
+    """Print each server and whether it is running."""
     for name, (what, _) in SERVERS.items():
         try:
-            state = "runs" if kept_of(folder / name).running() else "does not run"
+            state = "running" if kept_of(folder / name).running() else "stopped"
         except Trouble:
             state = "another user's"
         print(f"{name:10} {state:14} {what}")
@@ -158,9 +172,9 @@ def main() -> int:
     stop = options.words[:1] == ["stop"]
     names = options.words[1:] if stop else options.words
     if unknown := [name for name in names if name not in SERVERS]:
-        parser.error(f"there is no {unknown[0]}: choose from {', '.join(SERVERS)}")
+        parser.error(f"unknown server {unknown[0]}; choose from {', '.join(SERVERS)}")
     if (options.ha or options.crash) and (stop or names != ["postgres"]):
-        parser.error("--ha and --crash are options of: postgres")
+        parser.error("--ha and --crash apply only to postgres")
     try:
         if not options.words:
             _list(folder)
@@ -169,12 +183,13 @@ def main() -> int:
             make_open(folder)
             if os.getuid() == 0 and (closed := closed_above(folder)):
                 raise Trouble(
-                    f"servers run as users of their own, who may not enter {closed}: choose another --folder, or chmod o+x {closed}"
+                    f"the servers run as separate users that cannot enter {closed}; choose "
+                    f"another --folder, or run chmod o+x {closed}"
                 )
         for name in names or (SERVERS if stop else ()):
             kept = kept_of(folder / name)
             if stop:
-                print(f"{name}: {'ended' if patroni.stop(kept) else 'did not run'}")
+                print(f"{name}: {'stopped' if patroni.stop(kept) else 'was not running'}")
                 continue
             if options.anew:
                 patroni.stop(kept)

@@ -1,8 +1,12 @@
-"""Plays seeds of the simulator: whole networks in virtual time, with faults, clients and checkers (see tests/sim).
+"""Run the simulator: whole networks in virtual time, with faults, clients and invariant checks (see
+tests/sim).
 
-`--seeds A-B` plays those, `--minutes N` as many as fit, each once and in order. Prints each failing seed with the invariant that
-broke, the command that replays it, and the smallest plan found that breaks the same one; exit code 1 if there was one.
-`--json FILE` and `--summary FILE.md` write what was played: seeds, events, virtual hours, faults, failures, commit, date.
+`--seeds A-B` runs a range of seeds, and `--minutes N` runs as many as fit, each once and in order.
+For each failing seed, it prints the violated invariant, the command that replays it, and the
+smallest plan found that violates the same invariant. The exit code is 1 if any seed failed.
+
+`--json FILE` and `--summary FILE.md` write a report with the seeds, events, virtual hours, faults,
+failures, commit and date.
 """
 
 import argparse
@@ -19,7 +23,9 @@ from tests.sim.plan import PRUNING_LATE_FROM, plan_of
 from tests.sim.shrink import replay_command
 
 CAMPAIGN_FROM = PRUNING_LATE_FROM + 1_000
-"""Campaigns begin here, so that they play other seeds than the tests, and every fault that there is."""
+"""The first seed of a campaign. Seeds from here on differ from those of the tests and include every
+kind of fault.
+"""
 
 
 def main() -> int:
@@ -27,13 +33,15 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
-    parser.add_argument("--seeds", metavar="A-B", help="first and last seed, both played")
-    parser.add_argument("--minutes", type=float, help="play as many seeds as fit")
+    parser.add_argument("--seeds", metavar="A-B", help="the range of seeds to run, inclusive")
+    parser.add_argument("--minutes", type=float, help="run as many seeds as fit in this time")
     parser.add_argument("--from", dest="first", type=int, default=CAMPAIGN_FROM, metavar="A")
     parser.add_argument("--json", type=Path, metavar="FILE")
     parser.add_argument("--summary", type=Path, metavar="FILE.md")
-    parser.add_argument("--jobs", type=int, default=1, help="processes (default 1)")
-    parser.add_argument("--no-shrink", action="store_true", help="only name the failing seeds")
+    parser.add_argument("--jobs", type=int, default=1, help="number of processes (default: 1)")
+    parser.add_argument(
+        "--no-shrink", action="store_true", help="list failing seeds without minimizing them"
+    )
     options = parser.parse_args()
     seeds, until = _range(parser, options)
 
@@ -61,26 +69,29 @@ def main() -> int:
         options.summary.write_text(campaign.summary())
     if not options.no_shrink:
         for seed, invariant in campaign.failures[:3]:
-            print(f"smallest that breaks {invariant}: {smallest(options.engine, seed, invariant)}")
+            print(
+                f"smallest plan that violates {invariant}: "
+                f"{smallest(options.engine, seed, invariant)}"
+            )
     return 1 if campaign.failures else 0
 
 
 def _range(
     parser: argparse.ArgumentParser, options: argparse.Namespace
 ) -> tuple[Iterable[int], float | None]:
-    """Which seeds, and the moment (monotonic seconds) after which no new one is begun."""
+    """Return the seeds to run, and the monotonic time after which no new seed is started."""
     until = time.monotonic() + 60 * options.minutes if options.minutes is not None else None
     if options.seeds is None:
         if until is None:
-            parser.error("say --seeds A-B or --minutes N")
+            parser.error("specify --seeds A-B or --minutes N")
         return count(options.first), until
     first, dash, last = options.seeds.partition("-")
     try:
         seeds = range(int(first), int(last if dash else first) + 1)
     except ValueError:
         seeds = range(0)
-    if not seeds:  # nothing played is nothing proven
-        parser.error("--seeds wants two numbers, the smaller one first, such as 1-200")
+    if not seeds:  # an empty run must not count as a success
+        parser.error("--seeds must be a range with the smaller number first, such as 1-200")
     return seeds, until
 
 

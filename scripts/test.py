@@ -1,10 +1,13 @@
-"""Runs everything that must be true before a change lands: style, types, layers, and the tests.
+"""Run all checks that a change must pass: lint, formatting, types, import layers and tests.
 
-Tests run in two lanes at once. In front, one stage after the other, are those with clocks, sockets and processes, which often wait. Behind
-them, at a low priority, those that only compute take the processor time that is left.
+Tests run in two groups at once. Tests that use clocks, sockets or processes spend much of their
+time waiting, and run in the foreground, one stage at a time. CPU-bound tests run in the background
+at low priority.
 
-`--services` runs nothing but the tests with real servers beside the network (`tests/services`, `tests/lifecycle`), and installs these. `--all` runs them and the campaigns as well, as
-many as begin within `--minutes`; the files of those that are left out are named. `--long` adds the campaigns that are marked `long`.
+`--services` runs only the tests that need third-party servers (`tests/services`,
+`tests/lifecycle`), and installs those servers. `--all` adds these tests and the campaigns to a
+normal run. Campaigns start only within `--minutes`, and the files of skipped campaigns are listed.
+`--long` also adds the campaigns marked `long`.
 """
 
 import argparse
@@ -21,9 +24,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 BIN = Path(sys.executable).parent
 WORKERS = "2"
-"""Two cores are the machine that the budgets are made for."""
+"""The number of pytest workers. The time budgets assume a machine with two cores."""
 CAMPAIGNS_UNTIL = "TALLYSTICK_CAMPAIGNS_UNTIL"
-"""Variable of the environment for `tests/conftest.py`: seconds since 1970 after which no campaign begins."""
+"""The environment variable that gives `tests/conftest.py` the Unix time after which no campaign may
+start.
+"""
 
 CHECKS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("style", ("ruff", "check", "--quiet", ".")),
@@ -42,31 +47,39 @@ COMPUTING = (
     "tests/unit/raft",
     "tests/unit/core",
 )
-"""Tests that read no clock and wait for nothing, so that it changes nothing how slowly they run."""
+"""CPU-bound tests that use no clocks or waits, so their results do not depend on how slowly they
+run.
+"""
 COMPUTING_SECONDS_MAX = 1_800
-"""For one of them, which may get a tenth of a core."""
+"""The timeout for one CPU-bound test, which may get only a tenth of a core."""
 PROCESSES = "tests/e2e"
-"""Networks of real nodes. Most of these tests wait much, so two modules run side by side."""
+"""Tests with networks of real nodes. They mostly wait, so two modules run in parallel."""
 LOADED = tuple(
     f"{PROCESSES}/test_{name}.py"
     for name in ("amlsim", "kill", "faults", "members", "accidents", "demos", "leader_kills")
 )
-"""They settle as much as the machine can, so they run one by one."""
+"""End-to-end tests that saturate the machine, and therefore run one at a time."""
 LIFECYCLE = "tests/lifecycle"
-"""One network for the whole folder, so one worker runs it. With services it uses a real Kafka."""
+"""Tests that share one network, and therefore run on one worker. With services enabled, they use a
+real Kafka.
+"""
 SERVICES = "tests/services"
-"""Brokers, databases, issuers and the like beside the network, which the first run installs."""
+"""Tests that need brokers, databases, identity providers and other servers, which the first run
+installs.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One run of pytest."""
+    """One pytest invocation."""
 
     name: str
     arguments: tuple[str, ...]
 
     def command(self, more: list[str]) -> list[str]:
-        """Return its command line. The output ends with the slowest tests, so that whoever adds to them sees it."""
+        """Return the pytest command line. The output ends with the slowest tests, so that new slow
+        tests are noticed.
+        """
         options = ["-q", "-rsfE", "-p", "no:cacheprovider", "--durations=15", "--durations-min=5"]
         return [sys.executable, "-m", "pytest", *options, *self.arguments, *more]
 
@@ -101,24 +114,36 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="./scripts/test",
         description=__doc__,
-        epilog="Other options are handed to pytest.",
+        epilog="Other options are passed to pytest.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    parser.add_argument("--fast", action="store_true", help="leave the end-to-end tests out")
+    parser.add_argument("--fast", action="store_true", help="skip the end-to-end tests")
     which = parser.add_mutually_exclusive_group()
-    which.add_argument("--all", action="store_true", help="add real servers and the campaigns")
-    which.add_argument("--services", action="store_true", help="only the tests with real servers")
-    which.add_argument("--long", action="store_true", help="as --all, with the long campaigns")
+    which.add_argument(
+        "--all", action="store_true", help="also run the tests with real servers, and the campaigns"
+    )
+    which.add_argument(
+        "--services", action="store_true", help="run only the tests with real servers"
+    )
+    which.add_argument(
+        "--long", action="store_true", help="like --all, and also run the long campaigns"
+    )
     parser.add_argument(
-        "--minutes", type=int, default=35, help="for how long campaigns may begin (default: 35)"
+        "--minutes",
+        type=int,
+        default=35,
+        help="start no campaign after this many minutes (default: 35)",
     )
     return parser
 
 
 def stages(options: argparse.Namespace) -> list[Stage]:
-    """Return the stages in front. The servers come first, since later tests use their programs where they are installed; the stages with the
-    most campaigns come last, since they are cut short when time is over."""
+    """Return the foreground stages in the order in which they run.
+
+    The server tests come first, because later tests use the programs that they install. The stages
+    with the most campaigns come last, because they are cut short when time runs out.
+    """
     if options.fast:
         return [PARALLEL]
     services, long = [WITH_SERVICES] * (options.all or options.long), [LONG] * options.long
@@ -126,7 +151,7 @@ def stages(options: argparse.Namespace) -> list[Stage]:
 
 
 def chosen(stage: Stage, options: argparse.Namespace) -> list[str]:
-    """Return the options of pytest that say which campaigns belong to this stage."""
+    """Return the pytest options that select the campaigns for a stage."""
     if not (options.all or options.long):
         return ["-m", "not campaign"]
     if options.long and stage not in (SIDE_BY_SIDE, UNDER_LOAD):
@@ -137,7 +162,8 @@ def chosen(stage: Stage, options: argparse.Namespace) -> list[str]:
 def main() -> int:
     options, rest = _parser().parse_known_args()
     os.chdir(ROOT)
-    # The tests begin hundreds of processes, and without this each would compile all of our modules anew.
+    # The tests start hundreds of processes. Without cached bytecode, each would recompile every
+    # module.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ[CAMPAIGNS_UNTIL] = str(time.time() + 60 * options.minutes)
     if options.services or options.all or options.long:
@@ -152,7 +178,9 @@ def main() -> int:
 
 
 def everything(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
-    """Run the checkers and both lanes. Returns for each checker and stage whether it passed."""
+    """Run the static checks and both groups of tests. Return whether each check and stage
+    passed.
+    """
     passed: dict[str, bool] = {}
     command = ["nice", "-n", "10", *BEHIND.command([*chosen(BEHIND, options), *rest])]
     with (
@@ -174,7 +202,7 @@ def everything(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
 
 
 def check(name: str, command: tuple[str, ...]) -> bool:
-    """Run one checker, and return whether it is content. Its output is shown only if it complains."""
+    """Run one static check and return whether it passed. Its output is printed only on failure."""
     started = time.monotonic()
     run = subprocess.run(
         [str(BIN / command[0]), *command[1:]], capture_output=True, text=True, check=False
@@ -187,7 +215,7 @@ def check(name: str, command: tuple[str, ...]) -> bool:
 
 
 def in_front(stage: Stage, more: list[str]) -> bool:
-    """Run a stage with its output shown as it comes, and return whether it passed."""
+    """Run a stage in the foreground with live output, and return whether it passed."""
     print(f"pytest, {stage.name}", flush=True)
     return subprocess.run(stage.command(more), check=False).returncode == 0
 

@@ -1,7 +1,9 @@
-"""Builds the verifier for browsers from `docs/verifier`: one HTML file that needs no network, and the same code for node.
+"""Build the browser verifier from `docs/verifier`: a single HTML file that works offline, and the
+same code for Node.
 
-npm installs what `package-lock.json` pins, each package checked against its integrity hash and no script of a package run.
-esbuild joins the modules; the page names the hash of the one script that it runs, and allows no connection at all.
+npm installs the versions pinned in `package-lock.json`, checks their integrity hashes, and runs no
+install scripts. esbuild bundles the modules. The page's content security policy allows only that
+one script, by hash, and forbids all connections.
 """
 
 import argparse
@@ -25,24 +27,26 @@ PAGE: Final = BUILT / "verifier.html"
 BATCH: Final = BUILT / "batch.mjs"
 TARGETS: Final = "chrome109,firefox115,safari16.4,node18"
 NODE_MAJOR_MIN: Final = 18
-"""Debian 12's."""
+"""The oldest supported Node version, which is the one in Debian 12."""
 STEP_SECONDS_MAX: Final = 180
 
 
 UNREACHABLE: Final = ("ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ECONNRESET", "ETIMEDOUT")
-"""What npm says when it is the network that fails."""
+"""The npm error codes that indicate a network failure."""
 
 
 class CannotBuild(Exception):
-    """Why not, in one sentence."""
+    """The JavaScript build failed. The message gives the reason."""
 
 
 class NotInstalled(CannotBuild):
-    """This machine lacks a tool, or cannot fetch the packages: no fault of ours."""
+    """The build cannot run on this machine, because a tool is missing or the packages cannot be
+    downloaded.
+    """
 
 
 def missing() -> str | None:
-    """Why nothing can be built here, None if it can."""
+    """Return the reason why this machine cannot run the build, or None if it can."""
     for command in ("node", "npm"):
         if shutil.which(command) is None:
             return f"{command} is not installed (on Debian: apt-get install nodejs npm)"
@@ -50,12 +54,14 @@ def missing() -> str | None:
         ["node", "--version"], capture_output=True, text=True, check=False
     ).stdout.strip()
     if not version.startswith("v") or int(version[1:].split(".")[0]) < NODE_MAJOR_MIN:
-        return f"node {version} is older than {NODE_MAJOR_MIN}"
+        return f"node {version} is too old; version {NODE_MAJOR_MIN} or later is required"
     return None
 
 
 def build() -> tuple[Path, Path]:
-    """(page, node program), built if any source is newer. `CannotBuild` says why not."""
+    """Build the verifier if its sources have changed, and return the paths of the page and the Node
+    program. Raise `CannotBuild` on failure.
+    """
     if (why := missing()) is not None:
         raise NotInstalled(why)
     with alone():
@@ -73,7 +79,7 @@ def build() -> tuple[Path, Path]:
 
 @contextmanager
 def alone() -> Iterator[None]:
-    """Wait until no other process builds from these sources: tests run in two."""
+    """Hold the build lock, so that parallel test workers do not build at the same time."""
     BUILT.mkdir(parents=True, exist_ok=True)
     with (BUILT / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -81,7 +87,7 @@ def alone() -> Iterator[None]:
 
 
 def list_components(folder: Path) -> None:
-    """Put the list of what is joined here beside it (CycloneDX)."""
+    """Write the CycloneDX list of the bundled components into `folder`."""
     import components
 
     (folder / "components.cdx.json").write_text(components.of_javascript(), "utf-8")
@@ -113,7 +119,9 @@ def digest_of_sources() -> str:
 
 
 def install() -> None:
-    """Put the pinned packages into `docs/verifier/node_modules`, unless they are there: npm would first remove them, under whoever uses them."""
+    """Install the pinned packages into `docs/verifier/node_modules`, unless they are already
+    installed. `npm ci` would first delete them while other processes may be using them.
+    """
     want = hashlib.sha256((SOURCE / "package-lock.json").read_bytes()).hexdigest()
     stamp = SOURCE / "node_modules" / ".stamp"
     if not (stamp.is_file() and stamp.read_text() == want):
@@ -122,7 +130,7 @@ def install() -> None:
 
 
 def bundle(source: str, target: Path, *options: str) -> str:
-    """One module and all that it imports as one file; its text."""
+    """Bundle a module and its imports into `target`, and return the bundle's text."""
     esbuild = str(SOURCE / "node_modules" / ".bin" / "esbuild")
     common = ("--bundle", f"--target={TARGETS}", "--charset=utf8", "--log-level=warning")
     run(esbuild, f"src/{source}", f"--outfile={target}", *common, *options)
@@ -130,9 +138,9 @@ def bundle(source: str, target: Path, *options: str) -> str:
 
 
 def page_with(script: str) -> str:
-    """The page with its script inside, and the script's hash in its policy."""
+    """Return the HTML page with `script` inlined and its hash in the content security policy."""
     if "</script" in script.lower():
-        raise CannotBuild("the script holds its own closing tag")
+        raise CannotBuild("cannot inline the script because it contains </script>")
     hashed = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
     page = (SOURCE / "page.html").read_text("utf-8")
     return page.replace("{{script hash}}", hashed).replace("{{script}}", script)
@@ -150,7 +158,7 @@ def run(*command: str) -> None:
             env=os.environ | {"npm_config_update_notifier": "false"},
         )
     except subprocess.TimeoutExpired:
-        raise CannotBuild(f"{command[0]} did not end within {STEP_SECONDS_MAX} s") from None
+        raise CannotBuild(f"{command[0]} timed out after {STEP_SECONDS_MAX} s") from None
     if done.returncode != 0:
         said = (done.stderr + done.stdout)[-2000:]
         kind = NotInstalled if any(code in said for code in UNREACHABLE) else CannotBuild

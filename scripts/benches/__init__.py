@@ -1,1 +1,1 @@
-"""The benches that `./scripts/bench` runs, one a file, and what they share."""
+"""The benchmarks that `./scripts/bench` runs, one per module, and their shared helpers."""

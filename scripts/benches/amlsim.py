@@ -1,7 +1,9 @@
-"""How well fraud is found in a sample of IBM's AMLSim (github.com/IBM/AMLSim), with and without what gives its labels away.
+"""Measure fraud detection on a sample of IBM's AMLSim (github.com/IBM/AMLSim), with and without the
+sample's label leaks.
 
-Split by time and by account: the accounts are halved by lot. A model learns from the early payments within one half, and all rankings are judged on
-the late payments within the other half; then the halves change places. Not here: how the file is read (`amlsim_file`).
+The data is split by time and by account. The accounts are randomly divided into two halves. A model
+is trained on the early payments within one half, and all rankings are evaluated on the late
+payments within the other; then the halves are swapped. `amlsim_file` reads the sample.
 """
 
 import argparse
@@ -24,19 +26,23 @@ from tallystick.node.fraud.payments import Labelled
 from tallystick.node.fraud.views import VIEWS, View, examples_seen
 
 LEARN_PERCENT: Final = 60
-"""Of all payments, the earliest."""
+"""The earliest share of all payments, which is used for training."""
 
 Pair = tuple[Example, bytes]
-"""A payment, and its payee."""
+"""A payment and its payee."""
 
 
 def half_of(account: bytes) -> int:
-    """Return 0 or 1, by another lot than those of banks and of training."""
+    """Assign an account to half 0 or 1, independently of its bank and of the split that training
+    uses.
+    """
     return sha256(b"half" + account).digest()[0] & 1
 
 
 def folds(payments: Sequence[Labelled], view: View) -> list[tuple[list[Pair], list[Pair]]]:
-    """Return twice (payments to learn from, payments to judge): these are later, and share no account with those."""
+    """Return two folds of (training payments, test payments). The test payments are later and share
+    no account with the training payments.
+    """
 
     def is_within(each: Labelled) -> bool:
         return half_of(each.payment.payer) == half_of(each.payment.payee)
@@ -51,18 +57,20 @@ def folds(payments: Sequence[Labelled], view: View) -> list[tuple[list[Pair], li
 
 
 def by_smallest(rows: Sequence[Features]) -> list[int]:
-    """Rank the smallest amount first: the sample's first leak."""
+    """Rank the smallest amounts first. This exploits the sample's first label leak."""
     return [-row.amount_of_limit for row in rows]
 
 
 def by_known_payee(rows: Sequence[Features]) -> list[int]:
-    """Rank first what goes to somebody whom the payer has paid before: the second leak, since honest accounts hardly ever do that there."""
+    """Rank repeat payees first. This exploits the second label leak: legitimate accounts in the
+    sample rarely pay the same payee twice.
+    """
     return [int(row.payee_known_days != UNKNOWN) for row in rows]
 
 
 def trained_on(examples: Sequence[Example]) -> Rank:
-    """Return the ranking of a model that is trained as `tallystick fraud train` does it."""
-    from tallystick.node.fraud.models.trained import TrainedTrees  # the libraries take seconds
+    """Train a model as `tallystick fraud train` does, and return its ranking function."""
+    from tallystick.node.fraud.models.trained import TrainedTrees  # slow to import
     from tallystick.node.fraud.models.training import train
 
     trained = train(examples)
@@ -70,7 +78,9 @@ def trained_on(examples: Sequence[Example]) -> Rank:
 
 
 def counted(judged: Sequence[Pair], rank: Rank, view: View, marked: set[bytes]) -> Counter[str]:
-    """Return the counts of one fold: of payments, and of the accounts that pay or are paid in them."""
+    """Return one fold's evaluation counts, for its payments and for the accounts involved in
+    them.
+    """
     examples = [example for example, _ in judged]
     alerts = alerts_among(marks_of(examples, rank), (view(each.payer) for each in examples))
     accounts = {one for example, payee in judged for one in (example.payer, payee)}
@@ -93,7 +103,9 @@ def rows_of(
     of_towns: Rank,
     learner: Callable[[Sequence[Example]], Rank] = trained_on,
 ) -> Iterator[dict[str, Any]]:
-    """Yield the counts of each ranking in both views: with both leaks, without that of amounts, and with neither."""
+    """Yield the counts for each ranking in both views: with both leaks, without the amount leak,
+    and with neither.
+    """
     shuffled = with_shuffled_amounts(payments)
     streams = {
         "as it is": payments,
@@ -131,7 +143,7 @@ def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> Table:
     caption = f"Precision / recall in percent. Data: IBM's AMLSim, {result['payments']} payments, a step being a day."
-    shown = Table("data", "who looks", "ranked by", "payments", "accounts", caption=caption)
+    shown = Table("data", "visible to", "ranked by", "payments", "accounts", caption=caption)
     for data, some in groupby(result["rows"], lambda row: row["data"]):
         rows = list(some)
         first = rows[0]
@@ -160,6 +172,6 @@ def _share(part: int, whole: int) -> str:
 
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser("bench amlsim", description=__doc__)
-    parser.add_argument("file", type=Path, help="a sample of AMLSim, such as 20K_fanin200.tgz")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("file", type=Path, help="an AMLSim sample, such as 20K_fanin200.tgz")
+    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     return show(measure, table, parser.parse_args(words))

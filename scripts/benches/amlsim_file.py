@@ -1,6 +1,8 @@
-"""Reads a sample of IBM's AMLSim as payments of a ledger: a tar with nodes.csv and transactions.csv. Nothing is extracted.
+"""Reads an IBM AMLSim sample, a tar file with nodes.csv and transactions.csv, as ledger payments.
+Nothing is extracted to disk.
 
-The sample marks accounts, so a payment is fraud if both its accounts are marked. It has no clock and no limits, so both are chosen here.
+The sample labels accounts, so a payment counts as fraud if both of its accounts are labelled. The
+sample has no timestamps or limits, so this module assigns them.
 """
 
 import csv
@@ -23,13 +25,17 @@ from tallystick.node.fraud.practice.town import DAY_MS, account_of
 
 STEP_MS: Final = DAY_MS
 LIMIT_MINOR: Final = 1_000_00
-"""Above every amount of the sample, and so near them that features can tell small from large."""
+"""A limit above every amount in the sample, but close enough that the features can distinguish
+small amounts from large ones.
+"""
 FRAUD: Final = "between marked accounts"
 _AMOUNT: Final = re.compile(r"(\d+)(?:\.(\d{1,2}))?", re.ASCII)
 
 
 def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
-    """Return (payments in ledger order, marked accounts). `OperationalError` says what is wrong with the file."""
+    """Return the payments in ledger order and the accounts labelled as fraudulent. Raise
+    `OperationalError` if the file is invalid.
+    """
     steps: defaultdict[int, list[tuple[bytes, bytes, int]]] = defaultdict(list)
     try:
         with tarfile.open(path) as archive:
@@ -37,23 +43,23 @@ def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
             marked = {account_of("amlsim", name) for name, mark in nodes if mark == "1"}
             columns = ("sourceNodeId", "targetNodeId", "value", "time")
             for source, target, value, time in _rows(archive, "transactions.csv", *columns):
-                if source != target:  # the ledger has no such payments
+                if source != target:  # the ledger does not allow self-payments
                     accounts = account_of("amlsim", source), account_of("amlsim", target)
                     steps[int(time)].append((*accounts, _minor(value)))
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror or error}") from None
     except (tarfile.TarError, EOFError, zlib.error):
-        raise OperationalError(f"{path} is not a whole tar file") from None
+        raise OperationalError(f"{path} is not a tar file, or is truncated") from None
     except (ValueError, csv.Error) as error:
         raise OperationalError(f"{path}: {error}") from None
     if not steps:
-        raise OperationalError(f"{path} holds no payments")
+        raise OperationalError(f"{path} contains no payments")
     found: list[Labelled] = []
     dice = Random(0)
     for step, made in sorted(steps.items()):
         dice.shuffle(
             made
-        )  # the order within a step may tell which part of the generator wrote a line
+        )  # the order within a step could reveal which part of the generator wrote a row
         for number, (payer, payee, minor) in enumerate(made):
             time_ms = BEGIN_MS + step * STEP_MS + number * STEP_MS // len(made)
             seen = Seen(len(found), time_ms, payer, payee, "USD", minor, Went.SETTLED, LIMIT_MINOR)
@@ -62,7 +68,9 @@ def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
 
 
 def with_shuffled_amounts(payments: Sequence[Labelled]) -> list[Labelled]:
-    """Return the same payments with their amounts dealt anew by lot, so that no amount says anything about a label."""
+    """Return the payments with their amounts shuffled, so that amounts carry no information about
+    the labels.
+    """
     amounts = [each.payment.amount_minor for each in payments]
     Random(1).shuffle(amounts)
     return [
@@ -80,11 +88,13 @@ def once_a_pair(payments: Sequence[Labelled]) -> list[Labelled]:
 
 
 def _rows(archive: tarfile.TarFile, name: str, *columns: str) -> Iterator[list[str]]:
-    """Yield these columns of each line. `ValueError` if the file or a column is missing."""
+    """Yield the given columns of each row of a CSV file in the archive. Raise `ValueError` if the
+    file or a column is missing.
+    """
     entry = next((each for each in archive if each.isfile() and Path(each.name).name == name), None)
     file = None if entry is None else archive.extractfile(entry)
     if file is None:
-        raise ValueError(f"there is no {name} in it")
+        raise ValueError(f"the archive does not contain {name}")
     reader = csv.DictReader(io.StringIO(file.read().decode("utf-8-sig")))
     for row in reader:
         if lacking := [each for each in columns if not row.get(each)]:
@@ -93,8 +103,8 @@ def _rows(archive: tarfile.TarFile, name: str, *columns: str) -> Iterator[list[s
 
 
 def _minor(text: str) -> int:
-    """Return hundredths, never through a float."""
+    """Parse a decimal amount into hundredths, without using floats."""
     found = _AMOUNT.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is not an amount with two decimals at most")
+        raise ValueError(f"{text!r} is not an amount with at most two decimals")
     return int(found[1]) * 100 + int((found[2] or "").ljust(2, "0"))

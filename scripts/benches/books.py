@@ -1,7 +1,8 @@
-"""What the books cost the nodes beside them, how far they lag, and how fast they answer.
+"""Measure the books service's effect on the nodes, its lag, and its response times.
 
-Four nodes, the load and the books share this machine's processors. Stretches with and without the books alternate, so that what drifts
-falls on both alike. Then books that begin anew catch up with all of it, make their tables anew, and are asked about a very busy account
+Four nodes, the load generator and the books service share this machine's CPUs. Intervals with and
+without the service alternate, so that drift affects both equally. The service then indexes the
+whole ledger from scratch, rebuilds its tables, and is queried about a very busy account
 (`benches.busy_books`).
 """
 
@@ -26,9 +27,9 @@ from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, Trouble, tallysti
 from tallystick.node.books.rebuilding import LEFT_S
 
 ORDER = (False, True, True, False) * 2
-"""Whether the books run."""
+"""Whether the books service runs in each interval."""
 RATE = 1_000
-"""Payments a second at which the lag is measured."""
+"""The payments per second at which the lag is measured."""
 BATCH = 200
 LOOK_S = 0.05
 
@@ -38,7 +39,9 @@ def say(text: str) -> None:
 
 
 def lag(network: LocalNetwork, load: Loader, seconds: int) -> list[float]:
-    """How far the books' newest block is behind the nodes' newest one, in ms of block time, at `RATE` payments a second."""
+    """Sample how far the books service is behind the nodes at `RATE` payments per second, in
+    milliseconds of block time.
+    """
     load.ask("sign", count=RATE * (seconds + 4))
     load.send("steady", seconds=seconds + 2, rate=RATE, batch=10, dead="")
     load.answer()
@@ -54,14 +57,14 @@ def lag(network: LocalNetwork, load: Loader, seconds: int) -> list[float]:
 
 
 def beside(network: LocalNetwork, load: Loader, seconds: float) -> dict[bool, list[Sustained]]:
-    """Full load with the books, and without them. They run when this ends."""
+    """Measure full load with and without the books service, alternating as in `ORDER`."""
     found: dict[bool, list[Sustained]] = {False: [], True: []}
     for runs in ORDER:
         if runs and BOOKS not in network.running:
             network.start(BOOKS)
         elif not runs and BOOKS in network.running:
             network.signal(BOOKS, signal.SIGTERM)
-        books = network.running.pop(BOOKS, None)  # `Reading` asks nodes alone
+        books = network.running.pop(BOOKS, None)  # `Reading` must query only the nodes
         stretch, _ = sustained(network, load, seconds, BATCH, RATE_MAX, warm_up_s=2.0)
         if books is not None:
             network.running[BOOKS] = books
@@ -70,8 +73,11 @@ def beside(network: LocalNetwork, load: Loader, seconds: float) -> dict[bool, li
 
 
 def catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, float]:
-    """Books that begin anew take in the whole ledger while nothing else happens: payments a second from the first rows on, that as a
-    multiple of what the network settles, and the follower's processor time for each."""
+    """Measure how fast an empty books service indexes the whole ledger on an idle network.
+
+    Returns the payments per second from the first indexed row, that rate as a multiple of the
+    network's throughput, and the follower's CPU time per payment.
+    """
     if BOOKS in network.running:
         network.signal(BOOKS, signal.SIGTERM)
     for file in network.folder_of(BOOKS).glob("books.sqlite*"):
@@ -81,11 +87,11 @@ def catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, float]:
     while not (first := _payments(network)):
         time.sleep(0.01)
         if time.monotonic() > until:
-            raise Trouble("the books do not begin")
+            raise Trouble("the books service did not start indexing")
     began, used_s = time.monotonic(), _follower_cpu_s(network)
     while _height(network) < network.status(network.members[0])["height"] - 2:
         if time.monotonic() > until:
-            raise Trouble("the books do not catch up")
+            raise Trouble("the books service did not catch up")
         time.sleep(0.05)
     payments = _payments(network) - first
     per_s = payments / (time.monotonic() - began)
@@ -97,7 +103,7 @@ def catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, float]:
 
 
 def _follower_cpu_s(network: LocalNetwork) -> float:
-    """Processor seconds so far of the process that the books have started to follow the ledger."""
+    """Return the CPU seconds used so far by the books service's follower process."""
     server = network.running[BOOKS].pid
     (follower,) = Path(f"/proc/{server}/task/{server}/children").read_text().split()
     fields = Path(f"/proc/{follower}/stat").read_text().rpartition(")")[2].split()
@@ -105,7 +111,7 @@ def _follower_cpu_s(network: LocalNetwork) -> float:
 
 
 def _height(network: LocalNetwork) -> int:
-    """Of the books; 0 while they start."""
+    """Return the height of the books service, or 0 while it is starting."""
     try:
         return int(network.status(BOOKS)["height"])
     except OSError:
@@ -113,7 +119,7 @@ def _height(network: LocalNetwork) -> int:
 
 
 def _payments(network: LocalNetwork) -> int:
-    """How many the books have: a look past the interface, at the file."""
+    """Return the number of indexed payments, read directly from the SQLite file."""
     import sqlite3
 
     file = network.folder_of(BOOKS) / "books.sqlite"
@@ -126,7 +132,9 @@ def _payments(network: LocalNetwork) -> int:
 
 
 def rebuild(network: LocalNetwork) -> dict[str, float]:
-    """Seconds and megabytes for a million payments."""
+    """Rebuild the tables of the books service, and return the seconds and megabytes per million
+    payments.
+    """
     config = network.folder_of(BOOKS) / "books.toml"
     network.signal(BOOKS, signal.SIGTERM)
     millions = _payments(network) / 1e6
@@ -141,7 +149,7 @@ def rebuild(network: LocalNetwork) -> dict[str, float]:
         raise Trouble(f"the rebuild failed: {run.stderr.strip()[-500:]}")
     seconds = json.loads(run.stdout)["seconds"]
     return {
-        # Its end waits for readers of the old tables, however many payments there are.
+        # The final wait for readers of the old tables does not depend on the number of payments.
         "rebuild_s_per_million": round((seconds - LEFT_S) / millions + LEFT_S, 1),
         "disk_mb_per_million": round(size / 1e6 / millions),
         "payments": round(1e6 * millions),
@@ -158,22 +166,25 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         network.wait_ready(BOOKS)
         load = Loader(network)
         load.ask("open")
-        say(f"{RATE:,} payments a second for {options.seconds} s")
+        say(f"{RATE:,} payments per second for {options.seconds} s")
         lags = lag(network, load, options.seconds)
-        say(f"full load for {len(ORDER)} times {options.seconds} s, with the books and without")
+        say(
+            f"full load for {len(ORDER)} intervals of {options.seconds} s, with and without the "
+            "books service"
+        )
         found = beside(network, load, options.seconds)
         rates = {runs: fmean(each.settled_per_s for each in found[runs]) for runs in found}
         load.close()
         load = None
-        say("the books catch up")
+        say("indexing the ledger from scratch")
         caught = catch_up(network, rates[False])
-        say("the tables are made anew")
+        say("rebuilding the tables")
         rebuilt = rebuild(network)
     finally:
         if load is not None:
             load.close()
         network.stop()
-    say(f"{options.payments:,} payments, most of one account")
+    say(f"querying a busy account with {options.payments:,} payments")
     return {
         "lag_ms": {"p50": percentile(lags, 50), "p95": percentile(lags, 95)},
         "settled_per_s": {"without": round(rates[False]), "with": round(rates[True])},
@@ -187,27 +198,25 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> Table:
     show = Table(
-        "figure", "value", "wanted", title="the books beside four nodes", title_justify="left"
+        "figure", "value", "target", title="books service with four nodes", title_justify="left"
     )
     lags, rates = result["lag_ms"], result["settled_per_s"]
     show.add_row(
-        f"lag at {RATE:,} a second, p50 / p95",
+        f"lag at {RATE:,} payments/s, p50 / p95",
         f"{lags['p50']:,.0f} / {lags['p95']:,.0f} ms",
         "< 1,000 ms",
     )
     show.add_row(
-        "settled with them ÷ without",
+        "throughput with the service ÷ without",
         f"{result['kept']:.2f} ({rates['with']:,} / {rates['without']:,})",
         "≥ 0.95",
     )
     show.add_row(
-        "catching up ÷ settling",
-        f"{result['times_the_network']:.1f} ({result['caught_up_per_s']:,} a second)",
+        "indexing rate ÷ network throughput",
+        f"{result['times_the_network']:.1f} ({result['caught_up_per_s']:,} per second)",
         "≥ 3",
     )
-    show.add_row(
-        "the follower's processor time", f"{result['follower_us_per_payment']} µs a payment", ""
-    )
+    show.add_row("follower CPU time", f"{result['follower_us_per_payment']} µs per payment", "")
     show.add_row(
         "rebuild of a million payments", f"{result['rebuild_s_per_million']:,.0f} s", "< 60 s"
     )
@@ -221,9 +230,9 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         "bench books", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seconds", type=int, default=15, help="length of each stretch")
+    parser.add_argument("--seconds", type=int, default=15, help="length of each interval")
     parser.add_argument(
-        "--payments", type=int, default=5_000_000, help="of the busy account's ledger"
+        "--payments", type=int, default=5_000_000, help="number of payments of the busy account"
     )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)

@@ -1,7 +1,10 @@
-"""How quickly the books answer when one account has millions of payments: its first page, a month's statement, a search that finds nothing.
+"""Measures the books service's response times for an account with millions of payments: its first
+page, a monthly statement, and a search with no results.
 
-The rows go straight into a SQLite file, as `node.books.writing` would leave them, in a minute or two for five million payments. One account is
-on one side of each, half of them in and half of them out, over sixty days. Another process asks, so that its memory is its own.
+The rows are inserted directly into a SQLite file, as `node.books.writing` would write them. This
+takes a minute or two for five million payments. Every payment involves the busy account, half
+incoming and half outgoing, over sixty days. The queries run in a separate process, so that their
+memory use can be measured.
 """
 
 import asyncio
@@ -33,23 +36,27 @@ from vectors.examples import example_genesis
 
 PER_BLOCK: Final = 500
 CUSTOMERS: Final = 50_000
-"""They take turns; those of even numbers pay the busy account, the others are paid."""
+"""The number of counterparties, used in rotation. Even-numbered ones pay the busy account, and
+odd-numbered ones are paid by it.
+"""
 DAYS: Final = 60
 TIMES: Final = 200
-"""Each question is asked so often, after `WARM` times that do not count."""
+"""The number of timed runs of each query, after `WARM` warm-up runs."""
 WARM: Final = 5
 BUSY_NUMBER: Final = 1_000
-"""Of the busy account in the tables; its customers follow."""
+"""The busy account's number in the tables. Its counterparties have the following numbers."""
 SPARE_MINOR: Final = 10**9
 
 
 def busy(payments: int, folder: Path) -> dict[str, Any]:
-    """Fill `folder/busy.sqlite` with so many payments and ask. Milliseconds are such that 95 of 100 answers took less."""
+    """Fill `folder/busy.sqlite` with `payments` payments and time the queries. Times are 95th
+    percentiles in milliseconds.
+    """
     path = folder / "busy.sqlite"
     payments = max(CUSTOMERS, payments - payments % CUSTOMERS)
     asyncio.run(begin(path, example_genesis()))
     fill(path, payments)
-    # -P: where the bench was started is no place to import from
+    # -P: do not import from the current directory
     asked = subprocess.run(
         [sys.executable, "-P", "-m", "benches.busy_books", str(path)],
         check=True,
@@ -65,7 +72,7 @@ def busy(payments: int, folder: Path) -> dict[str, Any]:
 
 
 async def begin(path: Path, genesis: Genesis) -> None:
-    """Make an empty database for the books of a network."""
+    """Create an empty books database for a network."""
     database = SqliteDatabase(path)
     await database.write(migrate)
     await database.write(begin_books, genesis)
@@ -73,12 +80,14 @@ async def begin(path: Path, genesis: Genesis) -> None:
 
 
 def busy_account() -> bytes:
-    """The first that bank A opened."""
+    """Return the id of the busy account, which is the first account that bank A opened."""
     return account_id(chain_of(genesis_hash(example_genesis())), ParticipantId(2), 1)
 
 
 def fill(path: Path, payments: int) -> None:
-    """Payment x is between the busy account and customer x mod `CUSTOMERS`, always 1.00. So every sum is a formula of x."""
+    """Insert `payments` payments of 1.00. Payment x is between the busy account and customer x mod
+    `CUSTOMERS`, so every running total is a function of x.
+    """
     blocks, created_ms = payments // PER_BLOCK, example_genesis().created_ms
     names = {
         "n": payments,
@@ -142,7 +151,7 @@ UPDATE generations SET height = :blocks
 
 
 async def _ask(path: Path) -> dict[str, float]:
-    """The 95th percentile of each question, and the most memory that this process ever had."""
+    """Return the 95th percentile latency of each query, and this process's peak memory."""
     database = SqliteDatabase(path)
     books, bank, account = (
         Books(database, example_genesis()),
@@ -186,7 +195,7 @@ async def _timed(question: Callable[[], Awaitable[None]]) -> float:
 
 def _expect(holds: bool) -> None:
     if not holds:
-        raise SystemExit("the books did not answer what they were asked")
+        raise SystemExit("the books service returned an unexpected result")
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
-"""How quickly the books answer what is asked again and again, while blocks arrive: without indexes, with them, with answers remembered, and
-with all of these in Redis.
+"""Measure the books service's response times for repeated queries while blocks arrive: without
+indexes, with indexes, with an in-process cache, and with Redis.
 
-Four servers of the same books take turns; each is asked for pages of accounts, searches and statements, the favourites more often. Then one
-server limits requests by bank, and one bank asks ten times as much as it may while another goes on as before.
+Four servers with the same data are measured in turn. Each is queried for account pages, searches
+and statements, with popular queries repeated more often. Then a server with per-bank rate limits is
+measured while one bank sends ten times its quota and another stays within it.
 """
 
 import argparse
@@ -34,21 +35,21 @@ from tallystick.wallet.network_file import NetworkFile
 SERVERS: Final = {
     "plain": "without indexes",
     "indexes": "with indexes",
-    "memory": "remembered",
-    "redis": "in Redis alone",
+    "memory": "in-process cache",
+    "redis": "Redis only",
 }
 CONNECTIONS: Final = 8
 BLOCKS_PER_S: Final = 4
 PER_BLOCK: Final = 50
 FAVOURITES: Final = 100
-"""Different questions of each kind; the n-th is asked 1/n as often as the first."""
+"""The number of distinct queries of each kind. The n-th is sent 1/n as often as the first."""
 QUOTA: Final = 50
-"""Requests a second of one bank, for the server that limits them."""
+"""The per-bank limit of the rate-limited server, in requests per second."""
 
 
 @dataclass(slots=True)
 class Ledger:
-    """Goes on where `busy_books.fill` stopped: the same payments, a few in each block."""
+    """Keeps appending small blocks of payments to databases created by `busy_books.fill`."""
 
     paths: Sequence[Path]
     payments: int
@@ -104,7 +105,9 @@ class Ledger:
 
 
 def filled(network: LocalNetwork, payments: int) -> Ledger:
-    """Make both databases: with indexes, and the same without. Every third customer is bank B's."""
+    """Create two databases with the same data, one with indexes and one without. Every third
+    customer belongs to bank B.
+    """
     folder = network.folder_of(BOOKS)
     indexed, plain = folder / "indexed.sqlite", folder / "plain.sqlite"
     asyncio.run(begin(indexed, NetworkFile.load(network.folder).genesis))
@@ -124,7 +127,9 @@ def filled(network: LocalNetwork, payments: int) -> Ledger:
 
 
 def accounts(network: LocalNetwork, bank: int) -> list[str]:
-    """Some of a bank's accounts, in no order; bank A's begin with the busy one."""
+    """Return some of a bank's accounts in arbitrary order. Bank A's list starts with the busy
+    account.
+    """
     with closing(sqlite3.connect(network.folder_of(BOOKS) / "indexed.sqlite")) as file:
         rows = file.execute(
             "SELECT account FROM accounts_1 WHERE participant = ? AND number > 1000 LIMIT ?",
@@ -135,7 +140,7 @@ def accounts(network: LocalNetwork, bank: int) -> list[str]:
 
 
 def questions(network: LocalNetwork) -> dict[str, list[str]]:
-    """The paths of each kind, as often as they are asked."""
+    """Return the request paths for each kind of query, repeated according to their popularity."""
     own = accounts(network, 2)
     busy, hours = own[0], range(48)
     kinds = {
@@ -162,7 +167,7 @@ def questions(network: LocalNetwork) -> dict[str, list[str]]:
 
 
 def serve(network: LocalNetwork, name: str, port: int, **settings: str | int) -> None:
-    """Start one server of the books, and return once it answers."""
+    """Start a books service with the given settings, and wait until it responds."""
     config, log = network.folder_of(BOOKS) / f"{name}.toml", network.folder / f"{name}.log"
     kept = [
         line
@@ -179,17 +184,19 @@ def serve(network: LocalNetwork, name: str, port: int, **settings: str | int) ->
     )
     network.running[name] = Running(name, process, log)
     if process.stdout is None or not process.stdout.readline():
-        raise Trouble(f"the books did not start:\n{tail(log)}")
+        raise Trouble(f"the books service did not start:\n{tail(log)}")
 
 
 def take_turns(
     network: LocalNetwork, readers: dict[str, Helper], options: argparse.Namespace
 ) -> dict[str, dict[str, dict[str, float]]]:
-    """Kind of question → server → its figures, over all rounds."""
+    """Measure each server in turn, and return the results over all rounds by kind of query and
+    server.
+    """
     asked, found = questions(network), defaultdict[tuple[str, str], list[dict[str, Any]]](list)
     for reader in readers.values():
         for paths in asked.values():
-            # Everything has been asked before, as on any day but the first.
+            # Warm up with every query, as on a server that has been running for a while.
             common = {"paths": sorted(set(paths)), "principal": "bank-a", "per_s": 0}
             reader.ask("ask", connections=CONNECTIONS, seconds=0, **common)
     for _ in range(options.rounds):
@@ -201,7 +208,9 @@ def take_turns(
                 cpu_s = network.cpu_s(name) - cpu_s
                 one = reader.ask("ask", connections=1, seconds=options.seconds, **common)
                 if name != "plain" and (many["failed"] or one["failed"]):
-                    raise Trouble(f"{name} did not answer every {kind}: {many}, {one}")
+                    raise Trouble(
+                        f"{name} failed some requests of the kind '{kind}': {many}, {one}"
+                    )
                 cpu_ms = 1_000 * cpu_s / max(1, many["answers"])
                 found[kind, name].append({**one, "per_s": many["per_s"], "cpu_ms": cpu_ms})
     return {
@@ -219,7 +228,9 @@ def take_turns(
 
 
 def crowded(network: LocalNetwork, port: int, seconds: float) -> dict[str, float]:
-    """What bank B gets while it asks a little less than it may: while bank A does the same, and while A asks ten times its quota."""
+    """Measure bank B's throughput just below its quota, first while bank A does the same and then
+    while A sends ten times its quota.
+    """
     paths = [f"/v1/accounts/{each}/history" for each in accounts(network, 3)]
     flood = [f"/v1/accounts/{each}/history" for each in accounts(network, 2)]
     helpers = [Helper("benches.readers", network.folder, str(port)) for _ in range(2)]
@@ -285,7 +296,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def table(result: dict[str, Any]) -> Table:
-    show = Table("question", "server", "p50", "p95", "answers a second", "processor time", title="the books, asked again and again", title_justify="left")  # fmt: skip
+    show = Table("query", "server", "p50", "p95", "responses/s", "CPU time", title="books service, repeated queries", title_justify="left")  # fmt: skip
     for kind, servers in result["answers"].items():
         for name, found in servers.items():
             show.add_row(
@@ -298,7 +309,7 @@ def table(result: dict[str, Any]) -> Table:
             )
             kind = ""
     shares = result["crowded"]
-    show.add_row("a bank beside one at ten times its quota", "keeps", "", f"{shares['beside_p95_ms']:.1f} ms", f"{shares['kept']:.0%}", "")  # fmt: skip
+    show.add_row("a bank, while another sends 10 times its quota", "keeps", "", f"{shares['beside_p95_ms']:.1f} ms", f"{shares['kept']:.0%}", "")  # fmt: skip
     return show
 
 
@@ -306,9 +317,11 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         "bench cache", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--payments", type=int, default=1_000_000, help="in the ledger")
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of each stretch")
-    parser.add_argument("--rounds", type=int, default=3, help="how often each server has its turn")
+    parser.add_argument(
+        "--payments", type=int, default=1_000_000, help="number of payments in the ledger"
+    )
+    parser.add_argument("--seconds", type=float, default=3.0, help="length of each interval")
+    parser.add_argument("--rounds", type=int, default=3, help="number of intervals per server")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     return show(measure, table, options)

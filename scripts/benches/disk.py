@@ -1,7 +1,8 @@
-"""How much disk a year takes: bytes for each block, and for each payment in it, at a node and in the books.
+"""Measure disk use per block and per payment, on a node and in the books service, and project it to
+a year.
 
-LevelDB and SQLite hold room that they give back later, so a copy of each is compacted before it is weighed. Blocks are weighed first, while
-nobody pays; what payments add to theirs comes after.
+LevelDB and SQLite reclaim space lazily, so a copy of each database is compacted before it is
+measured. Empty blocks are measured first, and then the additional space for payments.
 """
 
 import argparse
@@ -28,23 +29,23 @@ DAY_S: Final = 86_400
 
 @dataclass(frozen=True, slots=True)
 class Weight:
-    """What one node and the books hold at one moment."""
+    """The database sizes of one node and the books service at one moment."""
 
     blocks: int
     payments: int
     node: int
     books: int
-    """Both in bytes."""
+    """The size in bytes, like `node`."""
 
 
 def weigh(network: LocalNetwork, goes_on: bool = True) -> Weight:
-    """Stop everything, weigh it, and start it again if it `goes_on`."""
+    """Stop all processes and measure their databases. Restart them if `goes_on` is true."""
     name = network.members[0]
     height, settled = int(network.status(name)["height"]), _payments(network, name)
     until = time.monotonic() + 60
     while int(network.status(BOOKS)["height"]) < height:
         if time.monotonic() > until:
-            raise Trouble("the books do not catch up")
+            raise Trouble("the books service did not catch up")
         time.sleep(0.05)
     running = list(network.running)
     for each in running:
@@ -69,7 +70,7 @@ def _sizes(network: LocalNetwork, name: str) -> tuple[int, int]:
         database = plyvel.DB(str(copy))
         database.compact_range()
         database.close()
-        node = sum(path.stat().st_size for path in copy.glob("*.ldb"))  # no log of LevelDB's own
+        node = sum(path.stat().st_size for path in copy.glob("*.ldb"))  # excludes LevelDB's logs
         books = Path(folder) / "books.sqlite"
         with closing(sqlite3.connect(network.folder_of(BOOKS) / "books.sqlite")) as connection:
             connection.execute("VACUUM INTO ?", (str(books),))
@@ -115,23 +116,21 @@ def measure(folder: Path, idle_s: int, payments: int, rate: int) -> dict[str, An
 
 
 def table(result: dict[str, Any]) -> Table:
-    show = Table("", "a node", "the books")
-    for what, name in (("block", "a block"), ("payment", "each payment in it")):
+    show = Table("", "node", "books service")
+    for what, name in (("block", "per block"), ("payment", "per payment")):
         sizes = (result[f"{who}_bytes_per_{what}"] for who in ("node", "books"))
         show.add_row(name, *(f"{size:,} B" for size in sizes))
     sizes = (result[f"{who}_bytes_per_block"] * 365 * DAY_S / 1e9 for who in ("node", "books"))
-    show.add_row(
-        "a year without payments, a block a second", *(f"{size:,.0f} GB" for size in sizes)
-    )
+    show.add_row("one year of empty blocks, one per second", *(f"{size:,.0f} GB" for size in sizes))
     return show
 
 
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="./scripts/bench disk", description=__doc__)
-    parser.add_argument("--idle", type=int, default=120, help="seconds without payments")
+    parser.add_argument("--idle", type=int, default=120, help="seconds to run without payments")
     parser.add_argument("--payments", type=int, default=12_000)
-    parser.add_argument("--rate", type=int, default=100, help="payments a second")
-    parser.add_argument("--json", type=Path, help="write the result here, too")
+    parser.add_argument("--rate", type=int, default=100, help="payments per second")
+    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     options = parser.parse_args(words)
     with tempfile.TemporaryDirectory() as folder:
         result = measure(Path(folder), options.idle, options.payments, options.rate)

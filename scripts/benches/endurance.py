@@ -1,8 +1,10 @@
-"""Whether disk and memory of a member stay bounded under load without end, when old blocks leave for an archive.
+"""Check that a validator's disk and memory use stay bounded under continuous load when old blocks
+are archived.
 
-Four banks settle as much as they take. Transactions are valid for seconds and not for a day, so within minutes as many blocks
-leave as come. Each member's data folder and memory are looked at every so often, and what went into its archive. Archive files
-are deleted once they are counted: those of an hour would fill this disk.
+Four banks submit payments as fast as the network accepts them. Transactions are valid for seconds
+instead of a day, so within minutes blocks are archived as fast as they are created. Each
+validator's data directory, memory and archive are sampled periodically. Archive files are deleted
+once counted, because an hour's worth would fill the disk.
 """
 
 import argparse
@@ -21,30 +23,36 @@ from benches.measuring import IN_FLIGHT, Loader, machine
 from localnet.network import LocalNetwork
 
 VALIDITY_S, WINDOW_S = 20, 5
-"""An id is reserved for 45 s."""
+"""The validity period and expiry window. With these values, an idempotency key is reserved for 45
+s.
+"""
 BATCH = 100
 ROWS_MAX = 20
-"""Of the table; the JSON has all samples."""
+"""The maximum number of rows in the printed table. The JSON output has all samples."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """Of the members the largest, where it does not say otherwise."""
+    """One sample of resource use. Each value is the maximum over the validators unless stated
+    otherwise.
+    """
 
     minute: float
     settled: int
-    """Since the beginning, by whoever has settled least."""
+    """Payments settled since the start, on the validator that has settled the fewest."""
     blocks: int
-    """In the ledger now."""
+    """The number of blocks currently in the ledger."""
     disk_mb: float
     memory_mb: int
-    """Its own, without mapped database files."""
+    """Anonymous memory, excluding mapped database files."""
     archived_mb: float
-    """Since the beginning, by all members together."""
+    """The total archived by all validators since the start."""
 
 
 def size(folder: Path) -> int:
-    """Bytes of all files, while the database makes and deletes some."""
+    """Return the total size in bytes of the files under `folder`, tolerating files that are deleted
+    meanwhile.
+    """
     total = 0
     for path in folder.rglob("*"):
         try:
@@ -55,7 +63,9 @@ def size(folder: Path) -> int:
 
 
 def taken_away(archive: Path) -> int:
-    """Bytes of the files that are there; all but the newest, which the node may still look at."""
+    """Delete the archive files and return their total size in bytes. The newest is kept, because
+    the node may still read it.
+    """
     total = 0
     for path in sorted(archive.glob("*.seg"))[:-1]:
         total += path.stat().st_size
@@ -82,7 +92,7 @@ def sample(network: LocalNetwork, minute: float, archived_mb: float) -> Sample:
 
 
 def watched(network: LocalNetwork, load: Loader, minutes: float, every_s: float) -> list[Sample]:
-    """One sample every so often, told as it comes."""
+    """Take a sample every `every_s` seconds, printing each one, and return them all."""
     began, samples = time.monotonic(), list[Sample]()
     while (next_s := (len(samples) + 1) * every_s) <= 60 * minutes and load.runs:
         time.sleep(max(0.0, began + next_s - time.monotonic()))
@@ -93,7 +103,9 @@ def watched(network: LocalNetwork, load: Loader, minutes: float, every_s: float)
 
 
 def grown(samples: list[Sample]) -> dict[str, float]:
-    """Bytes that disk and memory grow by with each settled payment in the second half, as a straight line fits them best."""
+    """Return the growth of disk and memory in bytes per settled payment, by linear regression over
+    the second half of the samples.
+    """
     half = samples[len(samples) // 2 :]
     settled = [each.settled for each in half]
     figures: dict[str, list[float]] = {
@@ -132,7 +144,7 @@ def measure(folder: Path, minutes: float, every_s: float) -> dict[str, Any]:
 def table(result: dict[str, Any]) -> Table:
     samples = result["samples"]
     show = Table(
-        "minute", "settled", "blocks here", "disk, MB", "memory, MB", "archived by all, MB"
+        "minute", "settled", "blocks stored", "disk, MB", "memory, MB", "total archived, MB"
     )
     for each in samples[:: -(-len(samples) // ROWS_MAX)]:
         show.add_row(*(f"{value:,}" for value in each.values()))
@@ -142,17 +154,20 @@ def table(result: dict[str, Any]) -> Table:
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser("bench endurance", description=__doc__)
     parser.add_argument("--minutes", type=float, default=5.0)
-    parser.add_argument("--every", type=float, default=10.0, metavar="S", help="between two looks")
+    parser.add_argument(
+        "--every", type=float, default=10.0, metavar="S", help="seconds between samples"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     if 60 * options.minutes < 4 * options.every:
-        parser.error("too short for four looks")
+        parser.error("--minutes is too short for four samples; increase it or reduce --every")
     with tempfile.TemporaryDirectory(prefix="tallystick-endurance-") as folder:
         result = measure(Path(folder), options.minutes, options.every)
     Console().print(table(result))
     of = result["grown_bytes_per_payment"]
     Console().print(
-        f"In the second half each payment left {of['disk']} bytes on disk and {of['memory']} in memory."
+        f"In the second half, each payment added {of['disk']} bytes on disk and {of['memory']} "
+        "bytes in memory."
     )
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")

@@ -1,10 +1,14 @@
-"""How long a fraud score takes, and what the service costs the network.
+"""Measure fraud scoring latency and the fraud service's effect on throughput.
 
-Four nodes, the books, the service with an approved model, and the load share this machine's processors.
+Four nodes, the books service, the fraud service with an approved model, and the load generator
+share this machine's CPUs. There are three measurements:
 
-- Payments that may wait arrive on a clock, and the nodes say how long they waited for each score. They fill two cores at that rate, so this is mostly the wait for a processor.
-- The service is asked directly, on the same clock and for three stretches, and its payments go to the nodes in batches.
-- Stretches of full load with and without the service take turns: of payments that are scored first, and of Transfers, which are scored afterwards.
+- Payments that may be held arrive at a fixed rate, and the nodes report how long they waited for
+  each score. That rate saturates two cores, so the wait is mostly for a CPU.
+- The service is queried directly at the same rate for three intervals, and those payments are then
+  submitted to the nodes in batches.
+- Full load alternates with and without the service, both for payments that are scored before
+  ordering and for Transfers, which are scored afterwards.
 """
 
 import argparse
@@ -27,12 +31,12 @@ from localnet.network import BOOKS, LocalNetwork
 from localnet.scored import FRAUD, GOVERNOR, ScoredNetwork, by
 
 RATE = 500
-"""Payments a second at which scores are timed."""
+"""The payments per second at which scoring latency is measured."""
 ORDER = (False, True, True, False)
-"""Whether the service runs."""
+"""Whether the fraud service runs in each interval."""
 BATCH = 200
 WAITS_S = 0.05
-"""After which a node gives up."""
+"""How long a node waits for a score."""
 WAITED = "tallystick_score_wait_seconds_bucket"
 RULE = '[[limit]]\nasset = "USD"\ntier = {tier}\nfraud_score = "{score}"\n'
 ROLE = 'high_score = "note"\n\n[[role]]\nrole = "score"\nholder = "{account}"\n'
@@ -43,13 +47,15 @@ def say(text: str) -> None:
 
 
 def counted(network: LocalNetwork) -> dict[str, float]:
-    """Return the members' counters about scores, added up."""
+    """Return the validators' scoring metrics, summed."""
     all_ = [network.metrics(name) for name in network.members]
     return {key: sum(each[key] for each in all_) for key in all_[0] if "_score" in key}
 
 
 def timed(network: ScoredNetwork, load: Helper, seconds: int, batch: int) -> dict[str, Any]:
-    """Return how long nodes waited for scores at `RATE`, as the upper bounds of their histogram's buckets."""
+    """Measure how long the nodes wait for scores at `RATE`. The percentiles are upper bounds of
+    histogram buckets.
+    """
     load.ask("choose", may_wait=True)
     load.ask("sign", count=RATE * (seconds + 1))
     before, used_s = counted(network), network.cpu_s(FRAUD)
@@ -74,7 +80,9 @@ def timed(network: ScoredNetwork, load: Helper, seconds: int, batch: int) -> dic
 
 @contextmanager
 def stopped(network: ScoredNetwork) -> Iterator[None]:
-    """The service gets no processor meanwhile. What it misses is its work afterwards, so it is never idle when it runs."""
+    """Suspend the fraud service during the `with` block. It has a backlog afterwards, so it is
+    never idle while it runs.
+    """
     pid = network.running[FRAUD].pid
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -84,7 +92,7 @@ def stopped(network: ScoredNetwork) -> Iterator[None]:
 
 
 def settled_per_s(load: Helper, seconds: int) -> float:
-    """Return how many of the load's payments settle in a second of full load."""
+    """Return the number of payments settled per second under full load."""
     began_s = time.monotonic()
     found = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
     return float(found["settled"]) / (time.monotonic() - began_s)
@@ -93,7 +101,10 @@ def settled_per_s(load: Helper, seconds: int) -> float:
 def paired(
     network: ScoredNetwork, load: Helper, options: argparse.Namespace, rule: Callable[[bool], None] | None
 ) -> dict[str, Any]:  # fmt: skip
-    """Return the rates with the service and without. `rule`: switches scores before payments on and off; None: the load is of Transfers."""
+    """Measure throughput with and without the fraud service.
+
+    `rule` turns scoring before ordering on or off. If it is None, the load consists of Transfers.
+    """
     rates: dict[bool, list[float]] = {False: [], True: []}
     before, taken = counted(network), []
     for runs in ORDER * (options.rounds if rule is None else 1):
@@ -124,7 +135,9 @@ def paired(
 
 
 def caught_up_per_s(network: ScoredNetwork) -> int:
-    """Return how many payments a second the service takes in once the load has ended."""
+    """Return the payments per second at which the fraud service clears its backlog after the load
+    ends.
+    """
     first, began_s = network.metrics(FRAUD)["tallystick_fraud_payments_total"], time.monotonic()
     network.wait_scored(600)
     taken = network.metrics(FRAUD)["tallystick_fraud_payments_total"] - first
@@ -146,7 +159,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         network.start(BOOKS)
         network.raise_level()
         rule(True, ROLE.format(account=network.set_up_service()))
-        say("a model is trained and approved")
+        say("training and approving a model")
         model = network.said("fraud", "train", *by("anna"))["model"]
         network.said("fraud", "approve", model, *by("ben"))
         network.start(FRAUD)
@@ -154,21 +167,21 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         load = Helper("benches.fraud_load", network.folder)
         load.ask("open")
         network.wait_scored()
-        say(f"{RATE} payments a second, each scored first")
-        timed(network, load, 2, 10)  # connections are made, and payers looked up
+        say(f"{RATE} payments per second, each scored before ordering")
+        timed(network, load, 2, 10)  # warm up connections and payer lookups
         result["timed"] = {each: timed(network, load, options.seconds, each) for each in (10, 1)}
-        say(f"{RATE} questions a second")
+        say(f"{RATE} direct scoring requests per second")
         rule(False)
         network.wait_scored(600)
         asking = {"url": network.endpoint(FRAUD)[0], "rate": RATE}
         load.ask("scores", seconds=1, **asking)
         result["asked"] = load.ask("scores", seconds=3 * options.seconds, **asking)
-        # Full loads come last: scores that are timed soon after one take longer.
-        say("full load of payments that are scored first, with the service and without")
+        # Full load comes last, because scoring is slower for a while afterwards.
+        say("full load of payments scored before ordering, with and without the service")
         result["scored_first"] = paired(network, load, options, rule)
         rule(False)
         network.wait_scored(600)
-        say("full load of Transfers, with the service and without")
+        say("full load of Transfers, with and without the service")
         result["transfers"] = paired(network, load, options, None)
         result["caught_up_per_s"] = caught_up_per_s(network)
     finally:
@@ -179,24 +192,30 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def table(result: dict[str, Any]) -> Table:
-    show = Table("figure", "value", "wanted", title="the fraud service", title_justify="left")
-    times = {"a score, asked directly": result["asked"]}
+    show = Table("figure", "value", "target", title="fraud service", title_justify="left")
+    times = {"direct scoring request": result["asked"]}
     times |= {
-        f"a node's wait, {batch} in a request": each for batch, each in result["timed"].items()
+        f"node's wait for a score, batches of {batch}": each
+        for batch, each in result["timed"].items()
     }
     for name, each in times.items():
         show.add_row(
-            f"{name}, at {RATE} a second: p50 / p99",
-            f"{each['p50_ms']:g} / {each['p99_ms']:g} ms; {each['without_a_score']:,} of {each['payments']:,} without one",
+            f"{name}, at {RATE}/s: p50 / p99",
+            f"{each['p50_ms']:g} / {each['p99_ms']:g} ms; {each['without_a_score']:,} of "
+            f"{each['payments']:,} not scored",
             "p99 ≤ 20 ms",
         )
-    for name, key, wanted in (("Transfers", "transfers", "≥ 0.9"), ("payments scored first", "scored_first", "")):  # fmt: skip
+    for name, key, wanted in (("Transfers", "transfers", "≥ 0.9"), ("payments scored before ordering", "scored_first", "")):  # fmt: skip
         each = result[key]
         rates = f"{fmean(each['with']):,.0f} / {fmean(each['without']):,.0f}"
-        show.add_row(f"{name}: settled with it ÷ without", f"{each['kept']:.2f} ({rates})", wanted)
-    show.add_row("of these, those that got their score in time", f"{result['scored_first']['scored_first']:.0%}", "")  # fmt: skip
+        show.add_row(
+            f"{name}: throughput with the service ÷ without",
+            f"{each['kept']:.2f} ({rates})",
+            wanted,
+        )
+    show.add_row("share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", "")  # fmt: skip
     taken = f"{result['transfers']['taken_in_per_s']:,} / {result['caught_up_per_s']:,}"
-    show.add_row("Transfers scored a second, under full load / after it", taken, "")
+    show.add_row("Transfers scored per second, during / after full load", taken, "")
     return show
 
 
@@ -204,7 +223,9 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         "bench fraud", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seconds", type=int, default=10, help="length of each stretch")
-    parser.add_argument("--rounds", type=int, default=2, help="of four stretches of Transfers")
+    parser.add_argument("--seconds", type=int, default=10, help="length of each interval")
+    parser.add_argument(
+        "--rounds", type=int, default=2, help="rounds of Transfers, each with four intervals"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
     return show(measure, table, parser.parse_args(arguments))

@@ -1,4 +1,6 @@
-"""The load of the fraud bench, in a process of its own: `benches.load`, and somebody who asks the service as a node does."""
+"""The load generator process for the fraud benchmark. It extends `benches.load` with direct scoring
+requests like those that a node sends.
+"""
 
 import asyncio
 import time
@@ -13,14 +15,18 @@ from tallystick.node.api.scores import PATH, Question
 from tallystick.node.runtime.supervisor import tune_collector
 
 BATCH = 100
-"""Payments in a request: so few blocks leave the machine room."""
+"""Payments per request. Large batches produce few blocks, which leaves CPU time free."""
 
 
 class AskingLoad(Load):
-    """All banks of one network."""
+    """A load generator that can also request fraud scores directly."""
 
     async def scores(self, url: str, seconds: int, rate: int) -> dict[str, Any]:
-        """Ask for the score of one payment every 1/rate s, and hand them to nodes afterwards, which must not ask again. Times in ms, from the question to the signed answer."""
+        """Request `rate` scores per second, and then submit the payments to the nodes, which must
+        not request them again.
+
+        Latencies are in milliseconds, from the request to the signed response.
+        """
         count = seconds * rate
         await self.choose(may_wait=True)
         self.sign(count)
@@ -29,7 +35,7 @@ class AskingLoad(Load):
             for _ in range(count // BATCH // len(self.banks))
             for bank in self.banks
         ]
-        tune_collector()  # or this process would be timed
+        tune_collector()  # keep this process's GC pauses out of the timings
         took: list[float] = []
         async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
 

@@ -1,8 +1,13 @@
-"""A network whose ledger has many accounts already, in half a minute for a million: opening them by payments would take an hour.
+"""Creates a network whose ledger already has many accounts. A million take half a minute, instead
+of an hour with transactions.
 
-All of them stand in the state of block 1, which the members certify with their own keys, each after its own guard has agreed. So the
-four ledgers are what a node has that joined from a snapshot: they have no transactions below block 2, and a start proves every row.
-Decided here: accounts are the banks' in turn, with equal funds, and share `KEYS` keys, so that knowing keys costs the same in each size.
+All accounts are written into the state of block 1, which the validators certify with their own
+keys, each after its double-sign guard has approved. The four ledgers thus look like that of a node
+that joined from a snapshot: they have no transactions below block 2, and every row is verified at
+startup.
+
+The accounts are divided evenly among the banks and have equal funds. They share `KEYS` keys, so
+that key handling costs the same at every ledger size.
 """
 
 from collections.abc import Iterator
@@ -58,19 +63,21 @@ _encode = msgspec.msgpack.Encoder().encode
 
 @cache
 def signers() -> tuple[LocalSigner, ...]:
-    """Account number n of a bank is spent from by `signers()[n % KEYS]`."""
+    """Return the shared signers. A bank's account number n uses `signers()[n % KEYS]`."""
     return tuple(
         LocalSigner(sha256(b"grown ledger %d" % number).digest()) for number in range(KEYS)
     )
 
 
 def accounts_of(chain_id: int, bank: ParticipantId, count: int) -> list[AccountId]:
-    """The first `count` accounts of a bank after its root account."""
+    """Return the ids of a bank's first `count` accounts after its root account."""
     return [account_id(chain_id, bank, serial) for serial in range(1, count + 1)]
 
 
 def grow(network: LocalNetwork, accounts: int) -> None:
-    """Give every member the same ledger with `accounts` accounts, a multiple of the banks' number. Before the first start of any."""
+    """Give every validator the same ledger with `accounts` accounts, which must be a multiple of
+    the number of banks. Call this before any validator first starts.
+    """
     genesis = genesis_from_json((network.folder / "genesis.json").read_bytes())
     before = Ledger(genesis, MemoryStore())
     banks = sorted(member.participant for member in genesis.members)
@@ -97,7 +104,9 @@ def grow(network: LocalNetwork, accounts: int) -> None:
 
 
 def _records(before: Ledger, banks: list[ParticipantId], each: int) -> Pairs:
-    """What opening and funding the accounts leaves in other records."""
+    """Return the changes to the asset and participant records that opening and funding the accounts
+    would cause.
+    """
     asset = present(own(ASSET, before.state.record(asset_key(ASSET_CODE))), "no such asset")
     supply_minor = len(banks) * each * FUNDS_MINOR
     changed = {asset_key(ASSET_CODE): ASSET.encode(replace(asset, supply_minor=supply_minor))}
@@ -114,7 +123,7 @@ def _records(before: Ledger, banks: list[ParticipantId], each: int) -> Pairs:
 def _accounts(
     chain_id: int, banks: list[ParticipantId], each: int, tier: int, store: NodeStore
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Write the accounts; their leaves in the state map."""
+    """Write the account rows to `store`, and yield their leaves for the state map."""
     rows: Pairs = {}
     decoded: list[tuple[bytes, AccountRow]] = []
     for bank in banks:
@@ -134,7 +143,9 @@ def _accounts(
 
 
 def _certified(network: LocalNetwork, before: Ledger, state_root: bytes) -> Pairs:
-    """Block 1 with all members' votes, and where the ledger stands."""
+    """Return the database rows for block 1, certified by all validators, and for the ledger's
+    current position.
+    """
     genesis, parent, empty = before.genesis, before.link, Tree([]).root
     header = Header(
         VERSION,

@@ -1,9 +1,11 @@
-"""What a ledger costs as it grows: the same network with 10,000, 100,000 and 1,000,000 accounts.
+"""Measure how performance changes with ledger size, on networks with 10,000, 100,000 and 1,000,000
+accounts.
 
-Payers and payees are drawn evenly from all accounts, so no cache of busy ones helps. The networks stand side by side and settle in
-turn, since a shared machine drifts more in minutes than a ledger costs. A stretch is long enough for its share of LevelDB's merges, which
-come in bursts. Then one member of each is killed under load, and started again when the others have nothing to do. How the accounts
-came there: `benches.grown_ledger`.
+Payers and payees are drawn uniformly from all accounts, so caching hot accounts does not help. The
+networks run at the same time and are loaded in turn, because a shared machine's speed drifts more
+within minutes than ledger size affects it. Each interval is long enough to include its share of
+LevelDB compactions, which come in bursts. Finally, one validator of each network is killed under
+load and restarted once the others are idle. `benches.grown_ledger` creates the accounts.
 """
 
 import argparse
@@ -26,19 +28,20 @@ from localnet.network import LocalNetwork
 ACCOUNTS: Final = (10_000, 100_000, 1_000_000)
 ROUNDS: Final = 4
 FILL_S: Final = 15.0
-"""Settled by each network before anything counts: until then LevelDB's tables in memory grow, and on a virtual machine a page that was never
-touched costs as much as a tenth of a payment."""
+"""Seconds of unmeasured load on each network. LevelDB's memtables grow during this time, and on a
+virtual machine the first access to a memory page costs as much as a tenth of a payment.
+"""
 WARM_UP_S: Final = 2.0
 START_S_MAX: Final = 120.0
-"""After this a start has failed."""
+"""The timeout for starting a node."""
 BATCH: Final = 200
 CRASH_RATE: Final = 1_000
-"""Payments per second while a member is killed."""
+"""Payments per second while a validator is killed."""
 RECEIPTS: Final = 50
 
 
 class Grown:
-    """One network that runs, and its load."""
+    """A running network with a prefilled ledger, and its load generator."""
 
     def __init__(self, folder: Path, accounts: int) -> None:
         self.network = LocalNetwork.init(folder / f"accounts-{accounts}")
@@ -55,22 +58,26 @@ class Grown:
         self._before = self._disk()
 
     def fill(self) -> None:
-        """Full load that is not measured."""
+        """Warm up the network with unmeasured full load."""
         sustained(self.network, self._load, FILL_S, BATCH, RATE_MAX, WARM_UP_S)
 
     def settle(self, seconds: float) -> None:
-        """One more stretch of full load."""
+        """Measure one more interval of full load."""
         found = sustained(self.network, self._load, seconds, BATCH, RATE_MAX, WARM_UP_S)
         self.stretches.append(found[0])
         self._look_at_memory()
 
     def _look_at_memory(self) -> None:
-        """Its own memory has no high-water mark in Linux, so it is read after each stretch and each start."""
+        """Update the peak anonymous memory. Linux does not track this peak, so it is sampled after
+        each interval and each start.
+        """
         seen = [self.network.memory_mb(name) for name in self.network.running]
         self._memory_mb = max(self._memory_mb, *seen)
 
     def facts(self) -> dict[str, Any]:
-        """Everything that is not measured in turn; ends with a crash."""
+        """Take the remaining measurements, ending with a crash and restart, and return all
+        results.
+        """
         receipt = self._load.ask("prove", count=RECEIPTS)
         (bytes_before, settled_before), (size, settled) = self._before, self._disk()
         start_s = self._start_after_crash()
@@ -91,12 +98,14 @@ class Grown:
         }
 
     def _start_after_crash(self) -> float:
-        """Seconds from the start of the process until it is ready, which it is once it has caught up with the others."""
+        """Kill a validator under load, restart it, and return the seconds until it has caught up
+        and is ready.
+        """
         leader = self.network.leader()
         name = next(each for each in self.network.members if each != leader)
         self._load.ask("sign", count=4 * CRASH_RATE)
         self._load.send("steady", seconds=3, rate=CRASH_RATE, batch=10, dead=name)
-        self._load.answer()  # it has begun
+        self._load.answer()  # wait for the load to start
         time.sleep(1.0)
         self.network.signal(name, signal.SIGKILL)
         self._load.answer()
@@ -106,7 +115,9 @@ class Grown:
         return time.monotonic() - began
 
     def _disk(self) -> tuple[int, float]:
-        """(bytes of one member's database, payments that it has settled)."""
+        """Return the size in bytes of one validator's database, and the number of payments that it
+        has settled.
+        """
         name = self.network.members[0]
         files = (self.network.folder_of(name) / "data" / "ledger").iterdir()
         settled = self.network.metrics(name)["tallystick_settled_total"]
@@ -122,17 +133,17 @@ def measure(folder: Path, sizes: tuple[int, ...], seconds: float, rounds: int) -
     with ExitStack() as running:
         grown: dict[int, Grown] = {}
         for accounts in sizes:
-            say(f"four nodes with {accounts:,} accounts start")
+            say(f"starting four nodes with {accounts:,} accounts")
             grown[accounts] = Grown(folder, accounts)
             running.callback(grown[accounts].stop)
-        say("each fills its memory")
+        say("warming up each network")
         for each in grown.values():
             each.fill()
         for number in range(rounds):
-            say(f"as much as they take, one network after the other: {number + 1} of {rounds}")
+            say(f"full load on each network in turn: round {number + 1} of {rounds}")
             for each in grown.values():
                 each.settle(seconds)
-        say("receipts, and one killed member of each network")
+        say("verifying receipts and restarting one validator in each network")
         found = {str(accounts): each.facts() for accounts, each in grown.items()}
         first, last = grown[sizes[0]].stretches, grown[sizes[-1]].stretches
     ratios = [b.settled_per_s / a.settled_per_s for a, b in zip(first, last, strict=True)]
@@ -146,15 +157,15 @@ def measure(folder: Path, sizes: tuple[int, ...], seconds: float, rounds: int) -
 
 def table(result: dict[str, Any]) -> Table:
     found = result["accounts"]
-    show = Table("figure", *(f"{int(size):,} accounts" for size in found), "wanted")
+    show = Table("figure", *(f"{int(size):,} accounts" for size in found), "target")
     rows = (
         ("settled per second", "settled_per_s", ""),
         ("CPU ratio", "cpu_ratio", ""),
-        ("most memory of a node, MB", "memory_mb", "≤ 500"),
+        ("peak memory per node, MB", "memory_mb", "≤ 500"),
         ("with mapped database files, MB", "memory_with_files_mb", ""),
         ("disk per million payments, MB", "disk_mb_per_million", ""),
-        ("start after a crash, s", "start_s", "≤ 10"),
-        ("receipt verified, ms", "receipt_ms", "≤ 3"),
+        ("restart after a crash, s", "start_s", "≤ 10"),
+        ("receipt verification, ms", "receipt_ms", "≤ 3"),
     )
     for title, name, wanted in rows:
         show.add_row(title, *(f"{each[name]:,}" for each in found.values()), wanted)
@@ -169,9 +180,17 @@ def say(text: str) -> None:
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser("bench growth", description=__doc__)
-    parser.add_argument("--accounts", type=int, nargs="+", default=ACCOUNTS, help="multiples of 4")
-    parser.add_argument("--seconds", type=float, default=15.0, help="length of each stretch")
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="stretches of each network")
+    parser.add_argument(
+        "--accounts",
+        type=int,
+        nargs="+",
+        default=ACCOUNTS,
+        help="ledger sizes, each a multiple of 4",
+    )
+    parser.add_argument("--seconds", type=float, default=15.0, help="length of each interval")
+    parser.add_argument(
+        "--rounds", type=int, default=ROUNDS, help="number of intervals per network"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="tallystick-growth-") as folder:

@@ -1,6 +1,8 @@
-"""What an id of one's own costs a payment: before the wallet signs under it, it asks whether it was ever used.
+"""Measure the extra latency of a payment with an idempotency key, which the wallet checks for
+earlier use before signing.
 
-Payments leave one after the other, in turns with and without an id, so that whatever else the machine does counts for both.
+Payments are sent one at a time, alternating with and without a key, so that other activity on the
+machine affects both equally.
 """
 
 import argparse
@@ -28,18 +30,18 @@ def opened(network: LocalNetwork, name: str) -> Wallet:
 
 
 async def pay(network: LocalNetwork, rounds: int) -> dict[str, list[float]]:
-    """Milliseconds of each payment, by kind."""
+    """Send the payments and return their latencies in milliseconds, by kind."""
     took: dict[str, list[float]] = {kind: [] for kind in KINDS}
     async with opened(network, "central-bank") as mint, opened(network, "bank-a") as bank:
         shop = opened(network, "bank-b").account
         await mint.issue(bank.account, "1000000.00", "USD")
-        for number in range(-3, rounds):  # the first ones warm up
+        for number in range(-3, rounds):  # the first three are warm-up
             for kind in KINDS:
                 id_ = None if kind == KINDS[0] else f"order-{number}"
                 began = time.perf_counter()
                 outcome = await bank.pay(shop, "1.00", "USD", id=id_)
                 if not isinstance(outcome, Settled):
-                    raise SystemExit(f"not settled: {outcome}")
+                    raise SystemExit(f"a payment did not settle: {outcome}")
                 if number >= 0:
                     took[kind].append(1_000 * (time.perf_counter() - began))
     return took
@@ -61,7 +63,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def table(result: dict[str, Any]) -> Table:
-    shown = Table("milliseconds until it is final", "p50", "p90")
+    shown = Table("time to finality, ms", "p50", "p90")
     for kind, times in result["payments"].items():
         shown.add_row(kind, str(times["p50_ms"]), str(times["p90_ms"]))
     return shown
@@ -70,5 +72,5 @@ def table(result: dict[str, Any]) -> Table:
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser("bench ids", description=__doc__)
     parser.add_argument("--rounds", type=int, default=200, help="payments of each kind")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     return show(measure, table, parser.parse_args(words))

@@ -1,11 +1,17 @@
-"""What a file of ISO 20022 payments takes from its folder to the last answer: payments a second and memory, beside four nodes.
+"""Measure the ISO 20022 gateway's throughput and memory, from an input file to its last response,
+with four nodes.
 
-The hub checks, signs, pays and answers each payment of a pain.001, or of as many pacs.008; every answer is a file of its own. All processes share this
-machine's processors. With --between-banks the payee's bank runs a hub, too, and gets each message first; both banks then follow the ledger with books,
-and write a camt.054 for each entry. These, and the messages for the payee's bank, may appear after the last answer: processor time counts until they have.
+The gateway validates, signs, submits and reports on each payment of a pain.001 file, or of as many
+pacs.008 messages. Each response is a separate file. All processes share this machine's CPUs.
 
-Memory is the most that a hub had during that one file. Its caches fill during the first 20,000 payments or so. So a large file behind some that have
-filled them shows whether memory grows with the file: --kind pain.001 --payments 10000 10000 10000 50000
+With --between-banks, the payee's bank also runs a gateway and receives each message first. Both
+banks then run a books service and write a camt.054 for each entry. These notifications, and the
+messages for the payee's bank, may appear after the last response; CPU time is counted until they
+have.
+
+Memory is a gateway's peak during one file. Its caches fill during roughly the first 20,000
+payments. To see whether memory grows with file size, send a large file after several that fill the
+caches: --kind pain.001 --payments 10000 10000 10000 50000
 """
 
 import argparse
@@ -40,7 +46,7 @@ _PEOPLE = (
 
 
 def transfers(count: int) -> Iterator[str]:
-    """So many pacs.008 in one envelope."""
+    """Yield the XML for `count` pacs.008 messages in one envelope."""
     yield "<Envelope>"
     for number in range(count):
         yield (
@@ -60,7 +66,7 @@ def content(kind: str, count: int) -> bytes:
     text = re.sub(
         r"[0-9.]+</InstdAmt>", "1.25</InstdAmt>", "".join(orders(count))
     )  # within AML limits
-    address = "<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>"  # the travel rule wants it
+    address = "<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>"  # required by the travel rule
     text = text.replace("</Nm></Dbtr>", f"</Nm>{address}</Dbtr>")
     own = "<FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></CdtrAgt>"
     text = text.replace(own, own.replace("BANKDEFF", "BANKFRPP"))
@@ -93,7 +99,9 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
-    """Hand one file to the first hub, and return what it took. `Trouble` unless every payment has settled."""
+    """Submit one file to the first gateway and return the measurements. Raise `Trouble` unless
+    every payment settles.
+    """
     hub, file = hubs[0], content(kind, count)
     for each in hubs:
         forget_peak(each)
@@ -118,11 +126,13 @@ def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
 
 
 def take_answers(hub: LocalHub, count: int) -> None:
-    """Take answers away as a bank's system does, until so many payments have settled. `Trouble` for a rejection, and after `TIMEOUT_S`."""
+    """Collect responses as a payment hub would, until `count` payments have settled. Raise
+    `Trouble` on a rejection or after `TIMEOUT_S`.
+    """
     until, settled = time.monotonic() + TIMEOUT_S, 0
     while settled < count:
         if time.monotonic() > until:
-            raise Trouble(f"{settled} of {count} payments have settled after {TIMEOUT_S:.0f} s")
+            raise Trouble(f"only {settled} of {count} payments settled within {TIMEOUT_S:.0f} s")
         time.sleep(0.05)
         for file in hub.answers():
             answer = file.read_bytes()
@@ -130,25 +140,28 @@ def take_answers(hub: LocalHub, count: int) -> None:
             if b"<TxSts>ACSC</TxSts>" in answer:
                 settled += 1
             elif b"<TxSts>PDNG</TxSts>" not in answer:
-                raise Trouble(f"the hub has answered: {answer.decode()}")
+                raise Trouble(f"unexpected response from the gateway: {answer.decode()}")
 
 
 def take_told(folder: Path, count: int) -> None:
-    """Take files away until so many have told of a payment. `Trouble` after `TIMEOUT_S`."""
+    """Collect files from `folder` until `count` payments have been reported. Raise `Trouble` after
+    `TIMEOUT_S`.
+    """
     until, told = time.monotonic() + TIMEOUT_S, 0
     while told < count:
         if time.monotonic() > until:
             raise Trouble(
-                f"{folder} has told of {told} of {count} payments after {TIMEOUT_S:.0f} s"
+                f"only {told} of {count} payments were reported in {folder} within "
+                f"{TIMEOUT_S:.0f} s"
             )
         time.sleep(0.05)
         for file in folder.glob("*.xml"):
-            told += b">1.25<" in file.read_bytes()  # the bank's funding has an entry, too
+            told += b">1.25<" in file.read_bytes()  # ignore the entry for the bank's funding
             file.unlink()
 
 
 def cpu_s(process: "Popen[Any] | None") -> float:
-    """Processor seconds of a process so far."""
+    """Return the CPU seconds that a process has used so far."""
     if process is None:
         return 0.0
     fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
@@ -156,19 +169,19 @@ def cpu_s(process: "Popen[Any] | None") -> float:
 
 
 def all_cpu_s(hubs: Sequence[LocalHub]) -> float:
-    """The same of all hubs, books and nodes together."""
+    """Return the total CPU seconds of all gateways, books services and nodes."""
     network = hubs[0].network
     own = sum(cpu_s(each.process) + cpu_s(each.following) for each in hubs)
     return own + sum(map(network.cpu_s, network.running))
 
 
 def forget_peak(hub: LocalHub) -> None:
-    """Let Linux count the hub's largest memory anew from now on."""
+    """Reset the kernel's record of the gateway's peak memory."""
     Path(f"/proc/{hub.process and hub.process.pid}/clear_refs").write_text("5")
 
 
 def memory_mb(hub: LocalHub) -> int:
-    """The most that the hub had since `forget_peak`."""
+    """Return the gateway's peak memory in MB since `forget_peak` was called."""
     status = Path(f"/proc/{hub.process and hub.process.pid}/status").read_text()
     line = next(line for line in status.splitlines() if line.startswith("VmHWM"))
     return int(line.split()[1]) // 1024
@@ -179,11 +192,11 @@ def table(result: dict[str, Any]) -> Table:
         "payments in the file",
         "MB",
         "seconds",
-        "a second",
-        "seconds until all is told",
-        "hub's CPU, ms each",
-        "CPU of all, ms each",
-        "hub's memory, MB",
+        "payments/s",
+        "seconds to last notification",
+        "gateway CPU, ms per payment",
+        "total CPU, ms per payment",
+        "gateway memory, MB",
     )
     for file in result["files"]:
         figures = (file[name] for name in ("size_mb", "seconds", "per_s", "seconds_until_told", "hub_ms_per_payment", "all_ms_per_payment", "memory_mb"))  # fmt: skip

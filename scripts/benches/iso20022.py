@@ -1,6 +1,7 @@
-"""What it costs to check ISO 20022 orders: time and memory of one pain.001 by its number of orders, beside lxml, which only parses the file.
+"""Measure the time and memory needed to validate a pain.001 file, by number of orders, compared
+with parsing it with lxml.
 
-Each file is read in a process of its own, so that memory is the file's. Readers take turns.
+Each file is read in a new process to isolate its memory use. The two readers alternate.
 """
 
 import argparse
@@ -38,7 +39,7 @@ print(json.dumps({"cpu_s": time.process_time() - began, "memory_mb": memory() - 
 
 
 def orders(count: int) -> Iterator[str]:
-    """A pain.001 with so many orders."""
+    """Yield the XML for a pain.001 message with `count` orders."""
     bank = "<FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId>"
     account = "<Id><IBAN>DE89370400440532013000</IBAN></Id>"
     yield (
@@ -92,6 +93,8 @@ def table(result: dict[str, Any]) -> Table:
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser("bench iso20022", description=__doc__)
     parser.add_argument("--orders", type=int, nargs="+", default=[1_000, 10_000, 40_000])
-    parser.add_argument("--rounds", type=int, default=3, help="readings of each file")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="number of times that each file is read"
+    )
+    parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     return show(measure, table, parser.parse_args(words))

@@ -1,8 +1,9 @@
-"""What members pay while somebody joins from their snapshot.
+"""Measure the load on existing validators while a new node downloads a snapshot.
 
-A newcomer asks for it as fast as he may, and throws it away (`benches.newcomer`): what he would make of it costs a machine of his
-own. First four banks settle at full load, without him and with him. Then there is no load, and their processors do what he asks
-for and nothing else: that is what serving costs, whatever else this machine has to do.
+A simulated node downloads the snapshot as fast as it is allowed and discards it
+(`benches.newcomer`), since a real one would process it on its own machine. First, throughput under
+full load is measured with and without the download. Then the download runs on an idle network,
+which isolates the CPU cost of serving it from other work on this machine.
 """
 
 import argparse
@@ -22,10 +23,12 @@ from benches.measuring import RATE_MAX, Helper, Loader, Sustained, machine, sust
 from localnet.network import OBSERVER, LocalNetwork, Trouble
 
 ORDER = (False, True, True, False) * 2
-"""Whether somebody joins: what drifts, as a ledger that grows, falls on both alike."""
+"""Whether a node is joining in each interval. The order spreads drift, such as ledger growth,
+evenly over both cases.
+"""
 BATCH = 100
 START_S = 3.0
-"""For a newcomer to start and to find the members."""
+"""The time allowed for the new node to start and find the validators."""
 
 
 def say(text: str) -> None:
@@ -34,7 +37,7 @@ def say(text: str) -> None:
 
 @contextmanager
 def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[Helper]:
-    """Takes the snapshot again and again while the block runs."""
+    """Run a process that downloads the snapshot repeatedly during the `with` block."""
     helper = Helper("benches.newcomer", network.folder_of(OBSERVER) / "node.toml", *wanted)
     try:
         yield helper
@@ -43,7 +46,7 @@ def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[Helper]:
 
 
 def at_full_load(network: LocalNetwork, seconds: float) -> tuple[list[Sustained], list[Sustained]]:
-    """Stretches without a newcomer, and with one."""
+    """Measure full load, and return the intervals without and with a joining node."""
     alone: list[Sustained] = []
     joining: list[Sustained] = []
     load = Loader(network)
@@ -69,19 +72,21 @@ def summary(stretches: list[Sustained]) -> dict[str, Any]:
 
 
 def serving(network: LocalNetwork, seconds: float, what: str) -> dict[str, float]:
-    """The part of one core that the busiest member uses without any load, and the MB/s that a newcomer is given."""
+    """Measure a download from an idle network. Return the busiest validator's share of one core and
+    the download rate in MB/s.
+    """
     with newcomer(network, what) as helper:
         time.sleep(START_S)
         given = helper.ask("tell")["bytes"]
         core = busiest(network, seconds)
         given = helper.ask("tell")["bytes"] - given
     if not given:
-        raise Trouble(f"the members gave no {what}")
+        raise Trouble(f"the validators did not send any {what}")
     return {"core": core, "mb_per_s": round(given / seconds / 1e6, 2)}
 
 
 def busiest(network: LocalNetwork, seconds: float) -> float:
-    """The largest part of one core that any node uses during so many seconds from now."""
+    """Return the highest share of one core that any node uses during the next `seconds`."""
     before = {name: network.cpu_s(name) for name in network.running}
     time.sleep(seconds)
     return max(network.cpu_s(name) - before[name] for name in before) / seconds
@@ -92,10 +97,10 @@ def measure(folder: Path, seconds: float) -> dict[str, Any]:
     network = LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
-        say(f"four nodes: as much as they take for {len(ORDER)} times {seconds:.0f} s")
+        say(f"four nodes: full load for {len(ORDER)} intervals of {seconds:.0f} s")
         alone, joining = map(summary, at_full_load(network, seconds))
-        say("four nodes: no load, and somebody joins")
-        time.sleep(seconds)  # until their databases are tidy
+        say("four nodes: no load while a node joins")
+        time.sleep(seconds)  # let database compactions finish
         served = {what: serving(network, seconds, what) for what in ("blocks", "state")}
         idle = busiest(network, seconds)
     finally:
@@ -113,7 +118,7 @@ def measure(folder: Path, seconds: float) -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> Table:
     alone, joining = result["alone"], result["joining"]
-    show = Table("figure", "alone", "somebody joins", "wanted")
+    show = Table("figure", "alone", "with a joining node", "target")
     show.add_row(
         "settled per second",
         f"{alone['settled_per_s']:,}",
@@ -121,7 +126,7 @@ def table(result: dict[str, Any]) -> Table:
         "≥ 90%",
     )
     show.add_row(
-        "least, most", *("{:,}, {:,}".format(*each["least_most"]) for each in (alone, joining))
+        "min, max", *("{:,}, {:,}".format(*each["least_most"]) for each in (alone, joining))
     )
     show.add_row("CPU ratio", *(f"{each['cpu_ratio']:.2f}" for each in (alone, joining)))
     for what, served in result["serving"].items():
@@ -132,7 +137,7 @@ def table(result: dict[str, Any]) -> Table:
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser("bench join", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=5.0, help="length of each stretch")
+    parser.add_argument("--seconds", type=float, default=5.0, help="length of each interval")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="tallystick-join-") as folder:

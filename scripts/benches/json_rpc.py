@@ -1,6 +1,8 @@
-"""Asks the web3 server as fast as it answers, in a process of its own: what web3.py sends for a read, on many connections.
+"""A client process that sends the JSON-RPC requests of a web3.py read to the web3 server, on many
+connections and as fast as it responds.
 
-Bare bytes over TLS, since the client shares the processors with what it measures.
+It writes raw bytes over TLS to keep its own CPU use low, because it shares the CPUs with the
+server.
 """
 
 import asyncio
@@ -21,11 +23,13 @@ from tallystick.wallet.core.build import Terms
 from tallystick.wallet.network_file import NetworkFile
 
 READ = ("eth_chainId", "eth_call", "eth_chainId")
-"""The requests of one `balanceOf(…).call()`."""
+"""The requests that one `balanceOf(…).call()` sends."""
 
 
 class Line(asyncio.Protocol):
-    """One connection: the next request follows on each answer."""
+    """A connection that sends the next JSON-RPC request as soon as the previous response
+    arrives.
+    """
 
     def __init__(self, requests: Sequence[bytes], first: int) -> None:
         self._requests = islice(cycle(requests), first, None)
@@ -36,7 +40,7 @@ class Line(asyncio.Protocol):
         self._transport = transport
 
     async def ask(self, seconds: float) -> None:
-        """One request after the other, for so long."""
+        """Send requests one at a time for `seconds`."""
         self.times_ms: list[float] = []
         self.failures = 0
         self._until_s = time.monotonic() + seconds
@@ -64,7 +68,7 @@ class Line(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if not self._ended.done():
-            self._ended.set_exception(ConnectionError("the door hung up"))
+            self._ended.set_exception(ConnectionError("the web3 server closed the connection"))
 
     def _ask(self) -> None:
         self._asked_s = time.perf_counter()
@@ -72,7 +76,7 @@ class Line(asyncio.Protocol):
 
 
 def requests_of(network: LocalNetwork, token: str) -> list[bytes]:
-    """Reads of every bank's balance."""
+    """Return the encoded HTTP requests that read each bank's balance."""
     genesis = NetworkFile.load(network.folder).genesis
     assets = Assets(genesis)
     to = "0x" + assets.contract("USD").hex()
@@ -89,7 +93,7 @@ def requests_of(network: LocalNetwork, token: str) -> list[bytes]:
 
 
 async def open_lines(network: LocalNetwork, port: int, connections: int) -> list[Line]:
-    """Connections that have been made, and ask nothing yet."""
+    """Open `connections` connections to the web3 server, without sending requests yet."""
     requests = requests_of(network, network.token("regulator"))
     context = trusting(network.folder_of("books") / "keys" / "tls.crt")
     loop, lines = asyncio.get_running_loop(), []
@@ -101,7 +105,9 @@ async def open_lines(network: LocalNetwork, port: int, connections: int) -> list
 
 
 async def ask(lines: Sequence[Line], seconds: float) -> dict[str, Any]:
-    """Requests a second, their latency in ms, and how many got no result."""
+    """Send requests on all connections, and return the rate, the latencies in milliseconds and the
+    number of failures.
+    """
     began = time.monotonic()
     await asyncio.gather(*(line.ask(seconds) for line in lines))
     times = sorted(each for line in lines for each in line.times_ms)

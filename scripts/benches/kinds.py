@@ -1,7 +1,9 @@
-"""What one payment costs a member, by kind and level: Transfers at level 2 and 3, and Payments that settle at once.
+"""Measure a validator's CPU time per payment, by transaction kind and protocol level.
 
-The same 2,000 payments are admitted and executed in turns, in one process, and processor time is counted: so what else the machine does falls on
-all of them alike. Not here: consensus, disks, clients (`benches.settling`).
+The cases are Transfers at levels 2 and 3, and Payments that settle immediately. The same 2,000
+payments are admitted and executed for each case in turn, in one process, so that other activity on
+the machine affects all cases equally. Consensus, disks and clients are measured by
+`benches.settling`.
 """
 
 import argparse
@@ -39,7 +41,7 @@ CASES: dict[str, tuple[int, type[Transaction]]] = {
 
 @dataclass
 class Town:
-    """A ledger in memory, as the contracts read it, where customers of one bank have money."""
+    """An in-memory ledger state for the contracts, with funded customers of one bank."""
 
     level: int
     accounts: dict[bytes, Account] = field(default_factory=dict)
@@ -72,7 +74,9 @@ class Town:
         return ()
 
     def payments(self, kind: type[Transaction]) -> list[bytes]:
-        """The same payers, payees and amounts for every kind."""
+        """Return signed payments of the given kind. Payers, payees and amounts are the same for
+        every kind.
+        """
         draw, chain = Random(1), self.network.chain
         digest = Digester(Domain(chain, self.network.hash)).digest
         raws = []
@@ -104,7 +108,7 @@ class Town:
 
 
 def measured(case: Callable[[], object]) -> float:
-    """Microseconds of processor time for each payment."""
+    """Run `case` and return its CPU time per payment in microseconds."""
     began = time.process_time()
     case()
     return (time.process_time() - began) * 1e6 / PAYMENTS
@@ -112,7 +116,7 @@ def measured(case: Callable[[], object]) -> float:
 
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench kinds", description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=40, help="how often each is measured")
+    parser.add_argument("--rounds", type=int, default=40, help="number of measurements per case")
     rounds = parser.parse_args(words).rounds
     towns = {name: Town(level) for name, (level, _) in CASES.items()}
     raws = {name: towns[name].payments(kind) for name, (_, kind) in CASES.items()}
@@ -128,19 +132,19 @@ def main(words: list[str]) -> int:
         fault = check_block(towns[name], blocks[name])
         result = execute_block(towns[name], blocks[name])
         if fault is not None or len(result.reasons) != PAYMENTS or any(result.reasons):
-            raise SystemExit(f"{name}: not all settled")
+            raise SystemExit(f"{name}: some payments did not settle")
 
     gc.disable()
     for at in range(rounds):
         for name in list(CASES)[:: 1 if at % 2 else -1]:
             executed[name].append(measured(lambda name=name: execute(name)))  # type: ignore[misc]
-            if at % 8 == 0:  # signatures take most of it, and vary little
+            if at % 8 == 0:  # dominated by signature checks, which vary little
                 mine = raws[name]
                 ids = body_ids(mine)
                 admitted[name].append(measured(lambda m=mine, i=ids: checker.check_all(m, i)))  # type: ignore[misc]
         gc.collect()
     first = next(iter(CASES))
-    print(f"µs of processor time for each of {PAYMENTS} payments; in brackets against {first}, pair by pair")  # fmt: skip
+    print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio to " f"{first})")  # fmt: skip
     for name in CASES:
         cells = [_cell(times, name, first) for times in (admitted, executed)]
         print(f"{name:18} admitted {cells[0]}   executed {cells[1]}")
@@ -148,7 +152,7 @@ def main(words: list[str]) -> int:
 
 
 def _cell(times: dict[str, list[float]], name: str, first: str) -> str:
-    """The median, and the median of the ratios of each pair."""
+    """Format a case's median time, and the median of its paired ratios to the first case."""
     ratio = statistics.median(
         mine / other for mine, other in zip(times[name], times[first], strict=True)
     )

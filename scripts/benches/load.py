@@ -1,7 +1,9 @@
-"""The load of the bench, in a process of its own: signs ahead, then sends as it is told, one JSON line per command.
+"""The load generator process for the benchmarks. It signs payments in advance and is controlled by
+JSON lines on standard input.
 
-`saturate` keeps a fixed number of batches in flight at every node; `paced` sends single payments on a clock, whatever comes
-back; `flood` sends more than can be taken and offers again what was refused. Every answer is one JSON line.
+`saturate` keeps a fixed number of batches in flight at every node. `paced` sends single payments at
+a fixed rate, regardless of the responses. `flood` sends more than the network can accept and
+resubmits what was refused. Each command returns one JSON line.
 """
 
 import asyncio
@@ -38,16 +40,18 @@ from tallystick.wallet.signers import LocalSigner
 
 SENDERS_PER_BANK = 50
 CONNECTIONS = 256
-"""To one node: as many calls as a node lets one principal wait for, so that a flood meets the node and not this client."""
+"""Connections per node. This equals the node's limit on waiting calls per principal, so that the
+node, not this client, limits a flood.
+"""
 RETRY_S = 0.05
-"""How long a client that was refused waits before it offers more."""
+"""How long the client waits after a refusal before it submits more."""
 FUNDS_MINOR = 1_000_000
 AMOUNT_MINOR = 1
 ASSET = "USD"
 
 
 class Bank:
-    """One bank's accounts, its signed payments, and the node that takes them."""
+    """One bank's accounts, its presigned payments, and the client for its node."""
 
     def __init__(self, name: str, client: NodeClient) -> None:
         self.name = name
@@ -59,7 +63,7 @@ class Bank:
 
 
 class Tally:
-    """What came back. Times in seconds of the monotonic clock."""
+    """Counters for the responses received. Times are in seconds on the monotonic clock."""
 
     def __init__(self) -> None:
         self.settled = 0
@@ -69,7 +73,7 @@ class Tally:
         self.lost_calls = 0
         self.calls_429 = 0
         self.heights: list[tuple[float, int]] = []
-        """(when, height) each time a higher block than ever before was heard of."""
+        """(time, height), recorded whenever a response reports a new highest block."""
         self.top = 0
 
     def read(self, reply: Reply) -> None:
@@ -90,7 +94,7 @@ class Tally:
                 self.open += 1
 
     def longest_pauses_ms(self, after_s: float) -> list[float]:
-        """The longest stretches without a new block since `after_s`, longest first."""
+        """Return the five longest intervals without a new block since `after_s`, longest first."""
         times = [when for when, _ in self.heights]
         pauses = [1000 * (b - a) for a, b in itertools.pairwise(times) if b >= after_s]
         return sorted(pauses, reverse=True)[:5]
@@ -107,7 +111,7 @@ class Tally:
 
 
 class Load:
-    """All banks of one network."""
+    """Generates payments from all banks of one network."""
 
     def __init__(self, network: LocalNetwork) -> None:
         self.press = Press.of(network)
@@ -135,7 +139,7 @@ class Load:
             bank.accounts = [AccountId(outcome.opened) for outcome in outcomes]
             if not all(bank.accounts):
                 raise Trouble(
-                    f"accounts of {bank.name} were not opened: reason {outcomes[0].reason}"
+                    f"could not open the accounts of {bank.name}: reason {outcomes[0].reason}"
                 )
             issues += [
                 self.press.issue("central-bank", issuer, account, ASSET, FUNDS_MINOR, self._id())
@@ -145,12 +149,13 @@ class Load:
             outcomes = await settle(issuing, issues)
         if any(outcome.reason for outcome in outcomes):
             raise Trouble(
-                f"an issue was rejected with reason {max(outcome.reason for outcome in outcomes)}"
+                "an issuance was rejected with reason "
+                f"{max(outcome.reason for outcome in outcomes)}"
             )
         return {"accounts": sum(len(bank.accounts) for bank in self.banks)}
 
     async def adopt(self, accounts: int) -> dict[str, Any]:
-        """Use the accounts of a grown ledger, every one of them as often as any other."""
+        """Use the accounts of a prefilled ledger, choosing among them uniformly."""
         for bank in self.banks:
             bank.signers = list(signers())
             bank.accounts = accounts_of(
@@ -159,7 +164,9 @@ class Load:
         return {"accounts": accounts}
 
     async def choose(self, may_wait: bool) -> dict[str, Any]:
-        """From now on, send Payments that may wait, or Transfers; what was signed before is dropped."""
+        """Switch between Payments that may be held and Transfers, discarding all presigned
+        payments.
+        """
         self._may_wait = may_wait
         for bank in self.banks:
             bank.ready.clear()
@@ -174,7 +181,7 @@ class Load:
         return {"signed": count, "seconds": time.monotonic() - began}
 
     def _fresh(self, bank: Bank) -> bytes:
-        """A payment that nobody has seen, from any of the bank's accounts to any other account."""
+        """Sign a new payment from a random account of `bank` to any other account."""
         at = self._dice.randrange(len(bank.accounts))
         payer = receiver = bank.accounts[at]
         while receiver == payer:
@@ -186,7 +193,9 @@ class Load:
     async def saturate(
         self, seconds: float, in_flight: int, batch: int, fresh: bool = False
     ) -> dict[str, Any]:
-        """`in_flight` batches at every node, always. `fresh`: signed just before they are sent, for a load without end."""
+        """Keep `in_flight` batches in flight at every node. With `fresh`, sign each batch just
+        before sending it, so that the load never runs out.
+        """
         tally, until = Tally(), time.monotonic() + seconds
         workers = [
             self._keep_busy(bank, batch, until, tally, fresh)
@@ -202,7 +211,7 @@ class Load:
         while time.monotonic() < until:
             raws = [self._fresh(bank) for _ in range(batch)] if fresh else take(bank, batch)
             if not raws:
-                raise Trouble("all signed payments are spent: sign more")
+                raise Trouble("ran out of presigned payments; sign more in advance")
             with counted(tally):
                 reply = await bank.client.submit(raws, FINAL, 20_000)
                 tally.read(reply)
@@ -212,7 +221,9 @@ class Load:
                     await asyncio.sleep(RETRY_S)
 
     async def prove(self, count: int) -> dict[str, Any]:
-        """Pay `count` times, one after the other, and verify each receipt as somebody who has seen none before. Times in ms."""
+        """Send `count` payments one at a time, and time the verification of each receipt with a new
+        verifier. Times are in milliseconds.
+        """
         self.sign(count * len(self.banks))
         bank, times = self.banks[0], list[float]()
         for _ in range(count):
@@ -226,11 +237,13 @@ class Load:
             verdict = verifier.receipt(receipt)
             times.append(1000 * (time.perf_counter() - began))
             if not verdict.ok:
-                raise Trouble(f"a receipt does not verify: {verdict.checks[-1]}")
+                raise Trouble(f"a receipt failed verification: {verdict.checks[-1]}")
         return {"p50_ms": percentile(times, 50), "max_ms": max(times)}
 
     async def paced(self, seconds: float, rate: int) -> dict[str, Any]:
-        """One payment every 1/rate s, to the nodes in turn; latency from sending to receipt, in ms."""
+        """Send `rate` single payments per second to the nodes in turn, and return the latency from
+        submission to receipt in milliseconds.
+        """
         latencies: list[float] = []
         tally = Tally()
         async with asyncio.TaskGroup() as group:
@@ -251,9 +264,11 @@ class Load:
             latencies.append(1000 * (time.monotonic() - began))
 
     async def steady(self, seconds: float, rate: int, batch: int, dead: str) -> dict[str, Any]:
-        """`rate` payments a second in batches while a leader dies; says when, and how long no new block was heard of.
+        """Send `rate` payments per second in batches, and return the longest pauses between new
+        blocks.
 
-        The caller kills the node `dead` a second after `began` was printed; payments to it go nowhere from then on.
+        It prints `began` when it starts. The caller kills the node `dead` one second later, and no
+        payments are sent to that node from then on.
         """
         tally = Tally()
         print(json.dumps({"began": True}), flush=True)
@@ -272,7 +287,9 @@ class Load:
             tally.read(await bank.client.submit(take(bank, batch), FINAL, 15_000))
 
     async def flood(self, seconds: float, rate: int, batch: int) -> dict[str, Any]:
-        """Offer `rate` payments a second whatever comes back; what was refused is offered again."""
+        """Submit `rate` payments per second regardless of the responses, resubmitting those that
+        are refused.
+        """
         tally = Tally()
         began = time.monotonic()
         waiting: set[asyncio.Task[None]] = set()
@@ -293,7 +310,9 @@ class Load:
         return tally.facts() | {"offered_per_s": offered_per_s, "recovery_ms": recovery_ms}
 
     async def _probe_ms(self) -> float:
-        """From now until a payment of a newcomer is final, tried again while it is refused."""
+        """Return the milliseconds until a new client's payment is final, retrying while it is
+        refused.
+        """
         bank, node = placed(self.network)[-1]
         began = time.monotonic()
         async with NodeClient.to(self.network, node, bank) as newcomer:
@@ -323,7 +342,7 @@ def take(bank: Bank, count: int) -> list[bytes]:
 
 
 def refused_of(raws: list[bytes], reply: Reply) -> list[bytes]:
-    """What was not taken and may be offered again."""
+    """Return the transactions that were not accepted and can be resubmitted."""
     if reply.status != 200:
         return raws
     return [raw for raw, row in zip(raws, reply.rows, strict=True) if row.state == REFUSED]
@@ -331,7 +350,7 @@ def refused_of(raws: list[bytes], reply: Reply) -> list[bytes]:
 
 @contextlib.contextmanager
 def counted(tally: Tally) -> Iterator[None]:
-    """A call that is lost with its node is counted, not raised."""
+    """Count connection errors and timeouts as lost calls instead of raising them."""
     try:
         yield
     except (aiohttp.ClientError, OSError, TimeoutError):
@@ -346,7 +365,9 @@ def percentile(values: list[float], percent: int) -> float:
 
 
 def placed(network: LocalNetwork) -> list[tuple[str, str]]:
-    """(bank, node): each bank submits at a node of its own; a network of one node takes them all."""
+    """Return (bank, node) pairs. Each bank submits to its own node, or all submit to the only node
+    of a single-node network.
+    """
     members = network.members
     banks = [
         f"bank-{letter}"
@@ -357,13 +378,13 @@ def placed(network: LocalNetwork) -> list[tuple[str, str]]:
 
 
 async def commands() -> AsyncIterator[dict[str, Any]]:
-    """One JSON line each, from standard input."""
+    """Yield the commands from standard input, one JSON object per line."""
     while line := await asyncio.to_thread(sys.stdin.readline):
         yield json.loads(line)
 
 
 async def serve(kind: type[Load]) -> None:
-    """Do what standard input says, until it ends."""
+    """Execute commands from standard input until it is closed."""
     load = kind(LocalNetwork(Path(sys.argv[1])))
     async for command in commands():
         name = command.pop("do")

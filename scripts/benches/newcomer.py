@@ -1,8 +1,9 @@
-"""Somebody who takes the members' snapshot again and again, in a process of its own, for the bench of joining.
+"""A process that repeatedly downloads the validators' snapshot, for the `join` benchmark.
 
-He asks what `--join` asks, in its order and no faster than he is told, and throws the answers away. What a real one does with
-them costs a machine of his own; here it would cost the members' processors. He wants `blocks`, `state` or both, and says how much
-he has been given whenever he is asked.
+It sends the same requests as `--join`, in the same order and obeying the validators' throttling,
+and discards the responses. A real node would process them on its own machine; here that would take
+CPU time from the validators. It downloads `blocks`, `state` or both, and reports the bytes received
+on request.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ from tallystick.node.upkeep.peers import PeerAnswers
 
 
 class Newcomer:
-    """`bytes_given`: of outcomes and rows, so far."""
+    """Downloads snapshots and counts the bytes of outcomes and rows received in `bytes_given`."""
 
     def __init__(self, peers: PeerAnswers) -> None:
         self._peers = peers
@@ -44,7 +45,7 @@ class Newcomer:
                 await self._state(members[0])
 
     async def _blocks(self, members: list[NodeId]) -> None:
-        """Outlines of all blocks, of each member in turn."""
+        """Download the outlines of all blocks, rotating among the validators."""
         height, turn = 0, 0
         while True:
             turn += 1
@@ -56,7 +57,7 @@ class Newcomer:
             self.bytes_given += sum(sum(map(len, block.outcomes)) for block in answer.blocks)
 
     async def _state(self, source: NodeId) -> None:
-        """All rows of one height, of one member."""
+        """Download all state rows of one height from one validator."""
         answer = await self._asked(source, AskState(0, 0))
         while isinstance(answer, StateChunk) and not answer.last:
             answer = await self._asked(source, AskState(answer.height, answer.number + 1))
@@ -64,7 +65,9 @@ class Newcomer:
                 self.bytes_given += sum(len(key) + len(value) for key, value in answer.rows)
 
     async def _asked(self, member: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
-        """The answer, once the member has time for one."""
+        """Send a request and return the response, retrying while the validator asks the client to
+        wait.
+        """
         while isinstance(answer := await self._peers.ask(member, question), NotNow):
             await asyncio.sleep(answer.wait_ms / 1_000)
         return answer

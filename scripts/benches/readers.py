@@ -1,6 +1,8 @@
-"""Asks a server of the books over HTTP, on several connections, in a process of its own: as fast as it answers, or at a rate.
+"""A client process that queries the books service over several HTTP connections, at a fixed rate or
+as fast as it responds.
 
-Bare bytes over TLS, since the client shares the processors with what it measures.
+It writes raw bytes over TLS to keep its own CPU use low, because it shares the CPUs with the
+server.
 """
 
 import asyncio
@@ -19,7 +21,7 @@ from localnet.network import BOOKS, LocalNetwork, trusting
 
 
 class Reader(asyncio.Protocol):
-    """One connection: one question at a time."""
+    """An HTTP connection with one request in flight at a time."""
 
     def __init__(self) -> None:
         self._buffer = b""
@@ -29,7 +31,7 @@ class Reader(asyncio.Protocol):
         self._transport = transport
 
     async def ask(self, request: bytes) -> int:
-        """The status of the answer, once all of it is here."""
+        """Send a request, wait for the complete response, and return its status code."""
         self._buffer, self._answered = b"", asyncio.get_running_loop().create_future()
         self._transport.write(request)
         return await self._answered
@@ -48,7 +50,7 @@ class Reader(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._answered is not None and not self._answered.done():
-            self._answered.set_exception(ConnectionError("the books hung up"))
+            self._answered.set_exception(ConnectionError("the books service closed the connection"))
 
 
 async def opened(network: LocalNetwork, port: int, connections: int) -> list[Reader]:
@@ -64,7 +66,11 @@ async def opened(network: LocalNetwork, port: int, connections: int) -> list[Rea
 async def ask(
     readers: Sequence[Reader], requests: Sequence[bytes], seconds: float, per_s: float
 ) -> dict[str, Any]:
-    """Ask these questions in turn for so long; 0 seconds: each of them once. `per_s`: of all connections together; 0: as fast as answers come."""
+    """Send `requests` in rotation for `seconds`, or once each if `seconds` is 0, and return the
+    statistics.
+
+    `per_s` is the total rate over all connections; 0 means as fast as possible.
+    """
     questions, times, refused, failed = (
         cycle(requests) if seconds else iter(requests),
         list[float](),

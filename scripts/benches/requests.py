@@ -1,6 +1,7 @@
-"""How long paying a request takes, beside a plain payment: one payer, one after the other, in turns.
+"""Compare the latency of paying a payment request with that of a plain payment.
 
-Four nodes and the payer share this machine's processors, so only the difference between the two says something.
+One payer sends both kinds alternately, one at a time. Four nodes and the payer share this machine's
+CPUs, so only the difference between the two is meaningful.
 """
 
 import argparse
@@ -22,7 +23,7 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.signers import LocalSigner
 
 WARMING = 10
-"""Payments of each kind that are not counted."""
+"""The number of warm-up payments of each kind."""
 
 
 def wallet_of(folder: Path, name: str) -> Wallet:
@@ -32,7 +33,9 @@ def wallet_of(folder: Path, name: str) -> Wallet:
 
 
 async def in_turns(folder: Path, count: int) -> dict[str, list[float]]:
-    """Milliseconds of each payment, by kind."""
+    """Send both kinds of payment alternately, and return their latencies in milliseconds, by
+    kind.
+    """
     took: dict[str, list[float]] = {"plain": [], "request": []}
     async with AsyncExitStack() as stack:
         mint, payer, shop = [
@@ -72,9 +75,9 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def table(result: dict[str, Any]) -> Table:
-    title = f"{result['payments']} payments of each kind, in turns"
+    title = f"{result['payments']} payments of each kind, alternating"
     show = Table("", "median", "p90", title=title, title_justify="left")
-    for kind, name in (("plain", "a plain payment"), ("request", "a request")):
+    for kind, name in (("plain", "a plain payment"), ("request", "a payment request")):
         show.add_row(name, *(f"{result[kind][each]:.1f} ms" for each in ("p50_ms", "p90_ms")))
     return show
 

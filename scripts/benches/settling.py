@@ -1,8 +1,9 @@
-"""What Tallystick costs on this machine: one table, and the same as JSON for machines.
+"""Measure Tallystick's throughput, latency and CPU cost on this machine.
 
-Four nodes and the load share the processors, with TLS, AML limits, receipts and fsync on. The figure to judge by is
-`cpu_ratio`: CPU of one transaction on one node, by that of one signature check timed inside the same nodes in the same run.
-Absolute rates drift with the machine. Every node's CPU is read from /proc; what settled, from the nodes' own counters.
+Four nodes and the load generator share the CPUs, with TLS, AML limits, receipts and fsync enabled.
+The most comparable figure is `cpu_ratio`: one node's CPU time per transaction, divided by the time
+of one signature check in the same nodes and run. Absolute rates vary with the machine. CPU time is
+read from /proc, and settled payments from the nodes' metrics.
 """
 
 import argparse
@@ -21,7 +22,7 @@ from benches.measuring import RATE_MAX, Loader, Reading, Sustained, machine, sus
 from localnet.network import LocalNetwork, Trouble
 
 RATE_ONE_MAX = 16_000
-"""What is signed ahead for one node a second, which has the cores for itself."""
+"""The payments to presign per second of load on a single node, which has the cores to itself."""
 LATENCY_RATE = 100
 FLOOD_FACTOR = 5
 
@@ -29,7 +30,9 @@ FLOOD_FACTOR = 5
 def end_leader(
     network: LocalNetwork, load: Loader, rate: int, how: signal.Signals
 ) -> tuple[float, float]:
-    """(longest pause in ms around the leader's end, the next longest), at `rate` payments a second."""
+    """Signal the leader under a load of `rate` payments per second, and return the two longest
+    pauses between blocks in milliseconds.
+    """
     leader = network.leader()
     load.ask("sign", count=rate * 10)
     load.send("steady", seconds=8, rate=rate, batch=max(1, rate // 100), dead=leader)
@@ -45,7 +48,9 @@ def end_leader(
 def flood(
     network: LocalNetwork, load: Loader, best: float, batch: int, seconds: float = 12.0
 ) -> dict[str, Any]:
-    """Offer five times what was settled at best; what settles meanwhile, what is refused, how fast it is well again."""
+    """Submit five times the peak throughput `best`, and measure the throughput, the refusals and
+    the recovery time.
+    """
     load.ask("sign", count=int(RATE_MAX * (seconds + 4)))
     load.send("flood", seconds=seconds, rate=int(FLOOD_FACTOR * best), batch=batch)
     time.sleep(2.0)
@@ -71,11 +76,11 @@ def measure_four(folder: Path, options: argparse.Namespace, say: Any) -> dict[st
     load = Loader(network)
     try:
         load.ask("open")
-        say(f"four nodes: {LATENCY_RATE} payments a second for {options.latency_seconds} s")
+        say(f"four nodes: {LATENCY_RATE} payments per second for {options.latency_seconds} s")
         load.ask("sign", count=LATENCY_RATE * (options.latency_seconds + 3))
         load.ask("paced", seconds=2, rate=LATENCY_RATE)
         calm = load.ask("paced", seconds=options.latency_seconds, rate=LATENCY_RATE)
-        say(f"four nodes: as much as they take for {options.seconds} s")
+        say(f"four nodes: full load for {options.seconds} s")
         full, facts = sustained(network, load, options.seconds, options.batch, RATE_MAX)
         result = {
             "settled_per_s": round(full.settled_per_s, 1),
@@ -90,14 +95,14 @@ def measure_four(folder: Path, options: argparse.Namespace, say: Any) -> dict[st
             "load": facts,
         }
         if not options.quick:
-            say("four nodes: five times what they take")
+            say("four nodes: overload at five times their capacity")
             result["flood"] = flood(network, load, full.settled_per_s, options.batch)
             say(f"four nodes: the leader is killed under load, {options.kills} times")
             gaps = [end_leader(network, load, 1_000, signal.SIGKILL) for _ in range(options.kills)]
             result["leader_kill_gap_ms"] = round(max(first for first, _ in gaps), 1)
             result["leader_kill_gaps_ms"] = [round(first, 1) for first, _ in gaps]
             result["further_gap_ms"] = round(max(second for _, second in gaps), 1)
-            say("four nodes: the leader is stopped in order under load")
+            say("four nodes: the leader is stopped gracefully under load")
             gap, _ = end_leader(network, load, 1_000, signal.SIGTERM)
             result["hand_over_gap_ms"] = round(gap, 1)
         return result
@@ -107,7 +112,7 @@ def measure_four(folder: Path, options: argparse.Namespace, say: Any) -> dict[st
 
 
 def measure_one(folder: Path, options: argparse.Namespace, say: Any) -> dict[str, Any]:
-    say("one node: as much as it takes for 10 s")
+    say("one node: full load for 10 s")
     network = LocalNetwork.init(folder / "one", members=1, engine=options.engine)
     if options.plain:
         network.leave_plain()
@@ -130,8 +135,10 @@ def table(result: dict[str, Any]) -> Table:
     show = Table(
         "figure",
         "value",
-        "wanted",
-        title=f"four {result['engine']} nodes{'' if result['sealed'] else ' with plain data folders'} and the load on this machine",
+        "target",
+        title=f"four {result['engine']} "
+        f"nodes{'' if result['sealed'] else ' without encryption at rest'} and the load "
+        "generator on this machine",
         title_justify="left",
     )
     show.add_row("settled per second", f"{result['settled_per_s']:,.0f}", "≥ 4,500")
@@ -141,7 +148,7 @@ def table(result: dict[str, Any]) -> Table:
     )
     show.add_row("CPU ratio", f"{result['cpu_ratio']:.2f}", "≤ 2.2")
     show.add_row(
-        "p50 / p99 at 100 a second",
+        "p50 / p99 at 100 payments/s",
         f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms",
         "≤ 15 / 50 ms",
     )
@@ -152,17 +159,21 @@ def table(result: dict[str, Any]) -> Table:
             "≤ 2,000 ms",
         )
         show.add_row("longest pause after that", f"{result['further_gap_ms']:,.0f} ms", "none")
-        show.add_row("leader stopped in order", f"{result['hand_over_gap_ms']:,.0f} ms", "≤ 250 ms")
-        flooded = result["flood"]
-        show.add_row("settled under a flood ÷ best", f"{flooded['settled_ratio']:.2f}", "≥ 0.8")
-        show.add_row("refused with 429 in the flood", f"{flooded['refused_429']:,}", "> 0")
         show.add_row(
-            "first payment after the flood", f"{flooded['recovery_ms']:,.0f} ms", "at once"
+            "pause after a graceful leader stop",
+            f"{result['hand_over_gap_ms']:,.0f} ms",
+            "≤ 250 ms",
+        )
+        flooded = result["flood"]
+        show.add_row("throughput under overload ÷ peak", f"{flooded['settled_ratio']:.2f}", "≥ 0.8")
+        show.add_row("refused with 429 under overload", f"{flooded['refused_429']:,}", "> 0")
+        show.add_row(
+            "first payment after the overload", f"{flooded['recovery_ms']:,.0f} ms", "immediate"
         )
     if "one_node" in result:
         one = result["one_node"]
         show.add_row(
-            "one node alone", f"{one['settled_per_s']:,.0f} / s at {one['cpu_ratio']:.2f}", ""
+            "single node", f"{one['settled_per_s']:,.0f} / s at {one['cpu_ratio']:.2f}", ""
         )
     return show
 
@@ -172,18 +183,22 @@ def main(arguments: list[str]) -> int:
         "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
-        "--seconds", type=int, default=30, help="length of the sustained measurement"
+        "--seconds", type=int, default=30, help="length of the full-load measurement"
     )
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
     parser.add_argument("--latency-seconds", type=int, default=15)
-    parser.add_argument("--batch", type=int, default=200, help="payments of one request")
-    parser.add_argument("--kills", type=int, default=3, help="how often the leader is killed")
+    parser.add_argument("--batch", type=int, default=200, help="payments per request")
+    parser.add_argument("--kills", type=int, default=3, help="number of times to kill the leader")
     parser.add_argument(
-        "--plain", action="store_true", help="data folders that are not sealed, to compare"
+        "--plain", action="store_true", help="disable encryption at rest, for comparison"
     )
-    parser.add_argument("--quick", action="store_true", help="no flood, no kills, no single node")
+    parser.add_argument(
+        "--quick", action="store_true", help="skip the overload, leader and single-node tests"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
-    parser.add_argument("--keep", action="store_true", help="leave the folder with the nodes' logs")
+    parser.add_argument(
+        "--keep", action="store_true", help="keep the directory with the nodes' logs"
+    )
     options = parser.parse_args(arguments)
     console = Console(stderr=True)
     folder = Path(tempfile.mkdtemp(prefix="tallystick-bench-"))

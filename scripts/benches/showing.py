@@ -1,4 +1,4 @@
-"""Runs one bench in a folder of its own, and shows what it found."""
+"""Runs a benchmark in a temporary directory and prints its results."""
 
 import argparse
 import json
@@ -19,7 +19,9 @@ def show(
     table: Callable[[dict[str, Any]], Table],
     options: argparse.Namespace,
 ) -> int:
-    """Measure, print the table, write `--json`, and return the exit code. The folder stays if something failed: it has the logs."""
+    """Run `measure`, print the table, write `--json`, and return the exit code. On failure, the
+    directory is kept for its logs.
+    """
     folder = Path(tempfile.mkdtemp(prefix="tallystick-bench-"))
     try:
         result = measure(folder, options)

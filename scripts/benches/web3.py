@@ -1,7 +1,7 @@
-"""How many JSON-RPC requests a second the web3 server answers while the network settles payments.
+"""Measure the web3 server's JSON-RPC throughput while the network settles payments.
 
-Four nodes, their books, the door, the payers and the askers share this machine's processors. Where others use it too, look at the processor
-time of one request.
+Four nodes, the books service, the web3 server, the load generator and the clients share this
+machine's CPUs. On a busy machine, compare the CPU time per request instead of the rate.
 """
 
 import argparse
@@ -17,13 +17,13 @@ from benches.showing import show
 from localnet.network import BOOKS, LocalNetwork, Running, Trouble, free_ports, tail, tallystick
 
 RATE = 500
-"""Payments a second meanwhile."""
+"""The background load in payments per second."""
 WANTED = 3_000
 DOOR = "web3"
 
 
 def start_door(network: LocalNetwork) -> int:
-    """Start `tallystick web3 run` and return its port once it answers."""
+    """Start `tallystick web3 run`, wait until it responds, and return its port."""
     port, log = free_ports(1, first=20_000), network.folder / "web3.log"
     config = network.folder_of(BOOKS) / "books.toml"
     process = subprocess.Popen(
@@ -33,7 +33,7 @@ def start_door(network: LocalNetwork) -> int:
     )
     network.running[DOOR] = Running(DOOR, process, log)
     if process.stdout is None or not process.stdout.readline():
-        raise Trouble(f"the door did not open:\n{tail(log)}")
+        raise Trouble(f"the web3 server did not start:\n{tail(log)}")
     return port
 
 
@@ -68,11 +68,11 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def table(result: dict[str, Any]) -> Table:
-    show = Table("figure", "value", "wanted", title="the web3 server", title_justify="left")
-    show.add_row("requests a second", f"{result['per_s']:,}", f"{WANTED:,}")
+    show = Table("figure", "value", "target", title="web3 server", title_justify="left")
+    show.add_row("requests per second", f"{result['per_s']:,}", f"{WANTED:,}")
     show.add_row("latency p50 / p99", f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms", "")
-    show.add_row("processor time of a request", f"{result['cpu_us']} µs", "")
-    show.add_row("without a result", str(result["failures"]), "0")
+    show.add_row("CPU time per request", f"{result['cpu_us']} µs", "")
+    show.add_row("failed requests", str(result["failures"]), "0")
     return show
 
 
@@ -81,7 +81,9 @@ def main(arguments: list[str]) -> int:
         "bench web3", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--seconds", type=int, default=15, help="length of the measurement")
-    parser.add_argument("--connections", type=int, default=32, help="which ask at the same time")
+    parser.add_argument(
+        "--connections", type=int, default=32, help="number of concurrent connections"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     return show(measure, table, options)

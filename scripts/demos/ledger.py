@@ -203,7 +203,7 @@ def flip_and_mend(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bo
     code, _ = terminal.run("ledger", "verify", *config)
     held = stage.check(code == 0, "the ledger is intact before the change")
     files = (network.folder_of(DAMAGED) / "data" / "ledger").glob("*.ldb")
-    stage.bad(flip_a_bit(max(files, key=lambda path: path.stat().st_size)))
+    stage.fault(flip_a_bit(max(files, key=lambda path: path.stat().st_size)))
     code, said = terminal.run("ledger", "verify", *config)
     held &= stage.check(code == 3, f"the corruption was detected and located (exit {code})")
     facts["damaged_heights"] = [int(height) for height in re.findall(r"\(height (\d+)\)", said)]
@@ -242,7 +242,7 @@ def restore_the_backup(terminal: Terminal, network: LocalNetwork, facts: Facts) 
         f"file:nodes/{BACKED_UP}/{KEY}",
     )
     shutil.copytree(network.folder / "backup", network.folder / "backup-changed")
-    stage.bad(flip_a_bit(network.folder / "backup-changed" / "rows-000000.seg"))
+    stage.fault(flip_a_bit(network.folder / "backup-changed" / "rows-000000.seg"))
     code, _ = terminal.run("ledger", "restore", "backup-changed", *config)
     held = stage.check(code == 1, f"a modified backup is refused (exit {code})")
     code, said = terminal.run("ledger", "restore", "backup", *config)

@@ -100,7 +100,7 @@ async def settle_day(
         await asyncio.to_thread(network.kill, night.leader)
         night.survivor = next(name for name in network.members if name != night.leader)
         night.height = await asyncio.to_thread(height, network, night.survivor)
-        stage.bad(
+        stage.fault(
             f"killed the leader, {night.leader}, after {done:,} payments (SIGKILL to process "
             f"{victim})"
         )

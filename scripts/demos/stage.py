@@ -57,6 +57,10 @@ class Stage:
     def bad(self, text: str) -> None:
         self.console.print(f" [red]✗[/] {text}")
 
+    def fault(self, text: str) -> None:
+        """Report a fault that the demo injects on purpose, as opposed to a failed check."""
+        self.console.print(f" [yellow]![/] {text}")
+
     def check(self, holds: bool, text: str) -> bool:
         (self.good if holds else self.bad)(text)
         return holds

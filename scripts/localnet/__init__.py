@@ -1,1 +1,3 @@
-"""A network of real processes on this machine, a light client for it, and people who pay without end."""
+"""Runs a network of real processes on this machine, with a lightweight client and a continuous
+payment load.
+"""

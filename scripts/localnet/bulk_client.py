@@ -1,6 +1,8 @@
-"""The light way to a node for load generators: sign ahead, send batches by the binary route, read only what is counted.
+"""A lightweight node client for load generators. It signs in advance, submits batches to the binary
+endpoint, and parses only the fields that it counts.
 
-A real app uses the wallet SDK, which verifies every receipt. Here nothing is verified: the load must not be what is measured.
+Real apps use the wallet SDK, which verifies every receipt. This client verifies nothing, so that
+its own cost does not distort the measurements.
 """
 
 import json
@@ -40,7 +42,9 @@ BATCH = 200
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """What a node says of one transaction: state 0 refused, 1 received, 2 accepted, 3 final; reason's number."""
+    """A node's status for one transaction. `state` is 0 (not accepted), 1 (received), 2 (accepted)
+    or 3 (final), and `reason` is a numeric reason code.
+    """
 
     state: int
     body_id: bytes
@@ -57,7 +61,7 @@ class Reply:
 
 
 class NodeClient:
-    """One node's binary bulk route."""
+    """Client for one node's binary batch endpoint."""
 
     def __init__(
         self, url: str, context: ssl.SSLContext, token: str, connections: int = 16
@@ -84,7 +88,9 @@ class NodeClient:
     async def submit(
         self, raws: Sequence[bytes], wait: int = FINAL, timeout_ms: int = 10_000
     ) -> Reply:
-        """One request. A 429 answers with `status` 429 and no rows: nothing was accepted."""
+        """Submit one batch. On HTTP 429 or 503 nothing was accepted, and the reply has that status
+        and no rows.
+        """
         body = msgspec.msgpack.encode((wait, timeout_ms, raws))
         async with self._session.post(self._url, data=body, ssl=self._context) as response:
             content = await response.read()
@@ -92,18 +98,19 @@ class NodeClient:
             return Reply((), (), response.status)
         if response.status != 200:
             raise Trouble(
-                f"{self._url} answered {response.status}: {content[:300].decode(errors='replace')}"
+                f"{self._url} returned HTTP {response.status}: "
+                f"{content[:300].decode(errors='replace')}"
             )
         rows, bundles = msgspec.msgpack.decode(content)
         return Reply(tuple(Row(*row) for row in rows), tuple(bundles))
 
     async def get(self, path: str) -> dict[str, Any]:
-        """One GET that must answer 200 with a JSON object."""
+        """GET `path` and return its JSON object. Raise `Trouble` unless the status is 200."""
         async with self._session.get(self._base + path, ssl=self._context) as response:
             content = await response.read()
         if response.status != 200:
             raise Trouble(
-                f"{path} answered {response.status}: {content[:300].decode(errors='replace')}"
+                f"{path} returned HTTP {response.status}: {content[:300].decode(errors='replace')}"
             )
         return dict(json.loads(content))
 
@@ -123,7 +130,7 @@ class NodeClient:
 
 
 class Press:
-    """Makes signed transactions of one network."""
+    """Builds and signs transactions for one network."""
 
     def __init__(self, genesis: Genesis) -> None:
         hash_ = genesis_hash(genesis)
@@ -134,7 +141,7 @@ class Press:
         self._digester = Digester(Domain(self.chain, hash_))
         self._valid_for_ms = min(VALID_FOR_MS, genesis.parameters.max_validity_ms // 2)
         self.now_ms: int | None = None
-        """From when deadlines count; None: the clock."""
+        """The time from which deadlines are computed, or None to use the system clock."""
 
     @classmethod
     def of(cls, network: LocalNetwork) -> "Press":
@@ -224,7 +231,7 @@ class Press:
         amount_minor: int,
         id_: bytes,
     ) -> bytes:
-        """As `transfer`, but it may wait."""
+        """Build a signed payment like `transfer`, but one that may be held for review."""
         envelope = self.chain, self.lane, account, PaymentId(id_), self._deadline_ms(), ZERO
         return self.sign(Payment(*envelope, creditor, asset, amount_minor, 0, ZERO), signer)
 
@@ -233,7 +240,9 @@ class Press:
 
 
 def limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
-    """(tier, cap of one payment, limit of 24 hours) of the tier whose rules allow most, in minor units of `asset`."""
+    """Return (tier, per-payment limit, 24-hour limit) for the tier with the highest limits, in
+    minor units of `asset`.
+    """
     rules = json.loads((network.folder / "genesis.json").read_text())["rules"]
     found: dict[int, dict[int, int]] = {}
     for rule in rules:
@@ -241,20 +250,22 @@ def limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
             found.setdefault(int(rule["tier"]), {})[int(rule["rule"])] = int(rule["limit_minor"])
     whole = {tier: by_rule for tier, by_rule in found.items() if {1, 4} <= set(by_rule)}
     if not whole:
-        raise Trouble(f"no tier of this network has both limits for {asset}")
+        raise Trouble(
+            f"no tier of this network has both a per-payment and a 24-hour limit for {asset}"
+        )
     tier = max(whole, key=lambda number: (whole[number][4], whole[number][1]))
     return tier, whole[tier][1], whole[tier][4]
 
 
 def keystore_signer(network: LocalNetwork, participant: str) -> LocalSigner:
-    """The key of a participant's root account."""
+    """Load the signer for a participant's root account from its keystore."""
     folder = network.folder / "wallets"
     password = (folder / f"{participant}.password").read_text().strip()
     return LocalSigner.from_keystore(Path(folder / f"{participant}.keystore.json"), password)
 
 
 def outcomes(reply: Reply) -> dict[bytes, Outcome]:
-    """Body id → outcome, of all bundles of an answer."""
+    """Return the outcomes in all of a reply's bundles, by body id."""
     found = {}
     for bundle in reply.bundles:
         for item in BUNDLE.decode(bundle).items:
@@ -265,7 +276,9 @@ def outcomes(reply: Reply) -> dict[bytes, Outcome]:
 async def settle(
     client: NodeClient, raws: Sequence[bytes], timeout_ms: int = 30_000
 ) -> list[Outcome]:
-    """Submit in batches, wait for all; the outcomes in order. `Trouble` if one is refused or stays open."""
+    """Submit transactions in batches and return their outcomes in order. Raise `Trouble` if any is
+    not accepted or does not become final.
+    """
     results: list[Outcome] = []
     for start in range(0, len(raws), BATCH):
         reply = await client.submit(raws[start : start + BATCH], FINAL, timeout_ms)
@@ -273,7 +286,8 @@ async def settle(
         if reply.status != 200 or len(found) != len(reply.rows):
             open_rows = [row for row in reply.rows if row.state != FINAL]
             raise Trouble(
-                f"{len(open_rows)} of {len(reply.rows)} have no outcome (HTTP {reply.status}): {open_rows[:2]}"
+                f"{len(open_rows)} of {len(reply.rows)} transactions have no outcome (HTTP "
+                f"{reply.status}): {open_rows[:2]}"
             )
         results += [found[row.body_id] for row in reply.rows]
     return results

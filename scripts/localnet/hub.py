@@ -1,4 +1,4 @@
-"""A bank's ISO 20022 hub as a process beside a local network's nodes and books."""
+"""Runs a bank's ISO 20022 gateway as a process alongside a local network."""
 
 import asyncio
 import http.client
@@ -33,17 +33,21 @@ BICS: Mapping[str, str] = {
     "bank-c": "BANKITMM",
     "bank-d": "BANKESMM",
 }
-"""How messages call the banks of a local network."""
+"""The BICs of the banks in a local network."""
 
 
 @dataclass(slots=True)
 class LocalHub:
-    """One bank's hub with a store of its own, and the books that follow the ledger in it."""
+    """One bank's ISO 20022 gateway, with its own store and a books service that indexes the ledger
+    into that store.
+    """
 
     network: LocalNetwork
     bank: str = "bank-a"
     passes: bool = True
-    """Messages go to the payee's bank before payments are ordered. False: neither that, nor are there books."""
+    """Whether messages are forwarded to the payee's bank before their payments are ordered. If
+    False, no books service runs either.
+    """
     process: subprocess.Popen[str] | None = None
     following: subprocess.Popen[bytes] | None = None
     port: int = 0
@@ -61,11 +65,13 @@ class LocalHub:
         return self.folder / "books.toml"
 
     def place(self, name: str) -> Path:
-        """The folder `in`, `out` or `received`."""
+        """Return the path of the message directory `in`, `out` or `received`."""
         return self.folder / "messages" / name
 
     def make(self) -> None:
-        """Write its configuration and its card, and tell its directory which bank has which BIC."""
+        """Write the gateway's configuration and descriptor, and add the banks' BICs to its payee
+        directory.
+        """
         self.folder.mkdir(parents=True)
         self.port = self.port or free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
         net = self.network.folder
@@ -110,7 +116,7 @@ class LocalHub:
                 await desk.make_card(f"https://127.0.0.1:{self.port}", new_keys=False, add_to=None)
 
     def know(self, other: "LocalHub") -> None:
-        """Hand another hub's card to this one."""
+        """Make this gateway trust another gateway's descriptor."""
 
         async def known() -> None:
             async with open_desk(load_hub(self.config)) as desk:
@@ -119,7 +125,7 @@ class LocalHub:
         asyncio.run(known())
 
     def start(self) -> None:
-        """Return once it takes messages."""
+        """Start the gateway and wait until it accepts messages."""
         with (self.folder / "hub.log").open("ab") as log:
             if self.passes and (self.following is None or self.following.poll() is not None):
                 command = tallystick("books", "follow", "--config", str(self.books))
@@ -131,10 +137,12 @@ class LocalHub:
                 text=True,
             )
         if self.process.stdout is None or not self.process.stdout.readline():
-            raise Trouble(f"the hub did not start:\n{tail(self.folder / 'hub.log')}")
+            raise Trouble(f"the ISO 20022 gateway did not start:\n{tail(self.folder / 'hub.log')}")
 
     def kill(self, books: bool = False) -> None:
-        """As a power cut would have it; with `books`, those of its store as well."""
+        """Kill the gateway with SIGKILL to simulate a power failure. With `books`, also kill its
+        books service.
+        """
         for each in (self.process, self.following if books else None):
             if each is not None:
                 each.kill()
@@ -147,7 +155,7 @@ class LocalHub:
                 each.wait(30)
 
     def hand_in(self, name: str, content: bytes) -> None:
-        """Put a file into its folder, whole."""
+        """Atomically write a file to the gateway's `in` directory."""
         unfinished = self.place("in") / f".{name}"
         unfinished.write_bytes(content)
         unfinished.rename(self.place("in") / name)
@@ -156,7 +164,7 @@ class LocalHub:
         return list(self.place("out").glob("*.xml"))
 
     def call(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-        """One request with the bank's own token."""
+        """Send one HTTP request with the bank's token, and return the status and body."""
         parts = urlsplit(f"https://127.0.0.1:{self.port}{path}")
         certificate = self.network.folder / BOOKS / "keys" / "tls.crt"
         connection = http.client.HTTPSConnection(
@@ -172,12 +180,12 @@ class LocalHub:
 
 
 def _toml(values: Mapping[str, object]) -> str:
-    """Plain values as TOML, which writes them as JSON does."""
+    """Format simple values as TOML, whose syntax for them is the same as JSON's."""
     return "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
 
 
 def wallet_of(network: LocalNetwork, name: str) -> BlockingWallet:
-    """The wallet of a participant's own account; close it."""
+    """Open a wallet for a participant's root account. The caller must close it."""
     wallets = network.folder / "wallets"
     password = (wallets / f"{name}.password").read_text().strip()
     signer = LocalSigner.from_keystore(wallets / f"{name}.keystore.json", password)

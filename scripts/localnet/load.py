@@ -1,7 +1,8 @@
-"""Banks that pay without end, in a thread of their own, while something is done to their network.
+"""Generates a continuous payment load in a background thread while a test or demo disrupts the
+network.
 
-What a bank was told is the only thing that counts (`town`): an accepted payment must settle, and the time between two payments that
-settled is the gap that customers saw.
+Results are judged only by what the clients saw (`localnet.town`). Every accepted payment must
+settle, and the time between two settled payments is the outage that customers would notice.
 """
 
 import asyncio
@@ -19,16 +20,18 @@ from localnet.town import Town
 T = TypeVar("T")
 
 PAUSE_S = 0.2
-"""Between two batches of ten payments of one bank: a few hundred payments a second would be the load that is measured elsewhere."""
+"""The pause between one bank's batches of ten payments. The load is kept light; throughput is
+measured by the benchmarks.
+"""
 
 
 class Load:
-    """Use it with `with`: it pays from the first line of the block to the last."""
+    """Context manager that sends payments from every bank until the `with` block exits."""
 
     def __init__(self, network: LocalNetwork, pause_s: float = PAUSE_S) -> None:
         self.town = Town(network, pause_s=pause_s)
         self.settled = 0
-        """Accepted payments that were found settled."""
+        """The number of accepted payments that were confirmed as settled."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="load")
         self._ending = asyncio.Event()
@@ -44,7 +47,8 @@ class Load:
         town = self.town
         for bank in town.banks:
             self._payers.append(self._begin(town.pay_on(bank, self._ending)))
-        for bank in (town.banks[0], town.banks[-1]):  # one of them has a node whatever happens
+        # at least one of the two always has a running node
+        for bank in (town.banks[0], town.banks[-1]):
             self._payers.append(self._begin(town.settle_on(bank, self._ending)))
         return self
 
@@ -64,20 +68,23 @@ class Load:
             self._end()
 
     def look_after(self) -> int:
-        """Find every payment settled that was accepted since the last time, while the banks pay on; how many there were.
+        """Check that every payment accepted since the last call has settled, and return their
+        number.
 
-        `Trouble` if one is lost.
+        The load keeps running meanwhile. Raises `Trouble` if a payment was lost.
         """
         found = self._call(self.town.settle_up())
         self.settled += found
         return found
 
     def settled_since(self, moment_s: float) -> bool:
-        """Whether a payment has settled since that moment of the monotonic clock."""
+        """Return whether a payment has settled since `moment_s` on the monotonic clock."""
         return bool(self.town.settled_at) and self.town.settled_at[-1][0] > moment_s
 
     def longest_gap_s(self, since_s: float) -> float:
-        """The longest time in which no payment settled, since that moment of the monotonic clock."""
+        """Return the longest interval without a settled payment since `since_s` on the monotonic
+        clock.
+        """
         times = [since_s, *(at for at, _ in self.town.settled_at if at > since_s), time.monotonic()]
         return max(late - early for early, late in pairwise(times))
 

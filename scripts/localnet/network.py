@@ -1,8 +1,8 @@
-"""A network of real processes on this machine, for the demo, the bench and the end-to-end tests.
+"""Runs a network of real processes on this machine, for the demos, benchmarks and end-to-end tests.
 
-Decided here: how a folder becomes running nodes, and that only processes started here (or by an earlier run, named in the
-folder's `pids` file and still running from that folder) are ever signalled.
-Not here: what the processes do (`tallystick.node`), or how clients speak to them (`tallystick.wallet`).
+This module starts the nodes in a network directory. It signals only processes that it started, or
+that an earlier run listed in the directory's `pids` file and that still run from that directory.
+The node itself is in `tallystick.node`, and its client is in `tallystick.wallet`.
 """
 
 import http.client
@@ -25,20 +25,20 @@ from tallystick.contracts.levels import NEWEST
 OBSERVER = "regulator"
 BOOKS = "books"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
-"""Variable of the environment: where `free_ports` begins to look."""
+"""The environment variable that sets the port at which `free_ports` starts searching."""
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 START_S = 60.0
 BUSY_S = 120.0
-"""How long a process may take to answer, or to catch up, on a machine that is busy."""
+"""How long a process may take to respond or catch up on a busy machine."""
 
 
 class Trouble(Exception):
-    """The world did not do what the script needs; the sentence says what and where to look."""
+    """An operational failure in a script. The message says what went wrong and where to look."""
 
 
 @dataclass(slots=True)
 class Running:
-    """One process of ours."""
+    """A child process and its log file."""
 
     name: str
     process: subprocess.Popen[bytes]
@@ -51,11 +51,11 @@ class Running:
 
 @dataclass(slots=True)
 class LocalNetwork:
-    """A folder made by `tallystick network init`, and those of its nodes that run."""
+    """A network directory created by `tallystick network init`, and its running nodes."""
 
     folder: Path
     keep: bool = False
-    """True: the processes outlive this one."""
+    """Whether the child processes keep running after this process exits."""
     running: dict[str, Running] = field(default_factory=dict)
 
     @classmethod
@@ -69,7 +69,9 @@ class LocalNetwork:
         window_s: int = 60,
         validity_s: int = 86_400,
     ) -> "LocalNetwork":
-        """Make a new network in `folder`, which must not exist yet. `window_s`, `validity_s`: see `network init`."""
+        """Create a network in `folder`, which must not exist yet. See `network init` for `window_s`
+        and `validity_s`.
+        """
         port = base_port or free_ports(2 * members + 4)
         command = (
             "network",
@@ -97,7 +99,7 @@ class LocalNetwork:
 
     @property
     def document(self) -> dict[str, Any]:
-        """network.json."""
+        """The parsed contents of network.json."""
         return dict(json.loads((self.folder / "network.json").read_text()))
 
     @property
@@ -110,23 +112,25 @@ class LocalNetwork:
         return self.folder / ("observers" if name == OBSERVER else "nodes") / name
 
     def endpoint(self, name: str) -> tuple[str, Path]:
-        """(URL of the node's API, its certificate file)."""
+        """Return the URL of a node's API and the path of its TLS certificate."""
         certificate = self.folder_of(name) / "keys" / "tls.crt"
         return str(self.entry(name)["url"]), certificate
 
     def entry(self, name: str) -> dict[str, Any]:
-        """What network.json says of a member or the observer."""
+        """Return the network.json entry for a validator, the observer or the books service."""
         document = self.document
         for entry in [*document["endpoints"], *document["observers"], *document.get("books", ())]:
             if entry["name"] == name:
                 return dict(entry)
-        raise Trouble(f"{self.folder}/network.json knows no node {name}")
+        raise Trouble(f"{self.folder}/network.json has no node named {name}")
 
     def token(self, principal: str) -> str:
         return (self.folder / "tokens" / f"{principal}.jwt").read_text().strip()
 
     def leave_plain(self) -> None:
-        """Before the first start: the data folders are not sealed, so that one can measure what sealing costs."""
+        """Disable encryption at rest, so that its cost can be measured. Call this before the first
+        start.
+        """
         for name in [*self.members, OBSERVER]:
             config = self.folder_of(name) / "node.toml"
             kept = config.read_text().replace("[storage]\n", "").splitlines(keepends=True)
@@ -135,14 +139,16 @@ class LocalNetwork:
             )
 
     def prune(self) -> None:
-        """Before the first start: members move blocks to an archive in their folders as soon as they may."""
+        """Configure the validators to archive blocks as early as possible, in their own
+        directories. Call this before the first start.
+        """
         for name in self.members:
             config = self.folder_of(name) / "node.toml"
             said = '[storage]\narchive = "archive"\nkeep_days = 0\n'
             config.write_text(config.read_text().replace("[storage]\n", said))
 
     def start(self, name: str, *options: str) -> Running:
-        """Start one node, or the books; its output goes to node.log in its folder."""
+        """Start a node or the books service. Its output goes to node.log in its directory."""
         config = self.folder_of(name) / ("books.toml" if name == BOOKS else "node.toml")
         command = [*self.command(name), "run", "--config", str(config), *options]
         return self._begin(name, command, self.folder_of(name) / "node.log")
@@ -161,12 +167,12 @@ class LocalNetwork:
         return self.running[name]
 
     def command(self, name: str) -> list[str]:
-        """What runs a node, or the books, but for its options."""
+        """Return the command that runs a node or the books service, without options."""
         role = {OBSERVER: "observer", BOOKS: "books"}.get(name)
         return tallystick(role) if role else [sys.executable, "-m", "tallystick.node"]
 
     def start_all(self, observer: bool = True, timeout_s: float = 120.0) -> None:
-        """Every member and the observer, until all of them are ready."""
+        """Start every validator and, optionally, the observer, and wait until all are ready."""
         names = [*self.members, OBSERVER] if observer else self.members
         for name in names:
             self.start(name)
@@ -174,7 +180,9 @@ class LocalNetwork:
             self.wait_ready(name, timeout_s)
 
     def raise_level(self, level: int = NEWEST) -> None:
-        """Raise the running network to this level as its governor, one after the other. A network is founded at level 1."""
+        """Upgrade the running network to protocol level `level`, one level at a time, as its
+        governor. A new network starts at level 1.
+        """
         present = max(self._levels())
         for each in range(present + 1, level + 1):
             command = tallystick("network", "level", "raise", str(each), "--as", "central-bank")
@@ -182,31 +190,39 @@ class LocalNetwork:
                 command, cwd=self.folder, capture_output=True, text=True, check=False
             )
             if done.returncode != 0:
-                raise Trouble(f"level {each} was not reached: {done.stderr or done.stdout}")
+                raise Trouble(
+                    f"could not raise the protocol level to {each}: {done.stderr or done.stdout}"
+                )
         self.wait_level(level)
 
     def wait_level(self, level: int) -> None:
-        """Return once every member that runs is at this level or above: one that is behind refuses what the level brings."""
-        wait_until(lambda: min(self._levels()) >= level, f"not all came to level {level}", BUSY_S)
+        """Wait until every running validator is at protocol level `level` or higher. A validator
+        that lags would refuse the new level's transactions.
+        """
+        wait_until(
+            lambda: min(self._levels()) >= level,
+            f"not all validators reached protocol level {level}",
+            BUSY_S,
+        )
 
     def _levels(self) -> list[int]:
         return [int(each["level"]) for each in self.statuses()]
 
     def statuses(self) -> list[dict[str, Any]]:
-        """Return the status of each member that runs. A busy one gets `BUSY_S` for it."""
+        """Return the status of each running validator, waiting up to `BUSY_S` for each."""
         return [self.status(name, BUSY_S) for name in self.members if name in self.running]
 
     def kill(self, name: str) -> None:
-        """SIGKILL, as a power cut would have it."""
+        """Kill a process with SIGKILL to simulate a power failure."""
         self.signal(name, signal.SIGKILL)
 
     def signal(self, name: str, number: signal.Signals, timeout_s: float = 20.0) -> int:
-        """Send a signal to a process started here and wait for its end. Its exit status."""
+        """Send a signal to a child process, wait for it to exit, and return its exit status."""
         self.running[name].process.send_signal(number)
         return self._end_of(name, timeout_s)
 
     def _end_of(self, name: str, timeout_s: float = 20.0) -> int:
-        """Wait for the end of a process, kill it if that takes too long, and return its exit status."""
+        """Wait for a process to exit, killing it on timeout, and return its exit status."""
         running = self.running.pop(name)
         try:
             status = running.process.wait(timeout_s)
@@ -217,7 +233,9 @@ class LocalNetwork:
         return status
 
     def stop(self) -> None:
-        """SIGTERM to all, then wait. Each gets it once, since a second one kills a node."""
+        """Send SIGTERM to all processes and wait for them to exit. Each is signalled only once,
+        because a second SIGTERM kills a node.
+        """
         for running in self.running.values():
             if running.process.poll() is None:
                 running.process.terminate()
@@ -229,7 +247,9 @@ class LocalNetwork:
         (self.folder / "pids").write_text(pids)
 
     def get(self, name: str, path: str, timeout_s: float = 3.0) -> tuple[int, bytes]:
-        """One GET with the regulator's token. `OSError` if nobody answers."""
+        """GET `path` with the regulator's token, and return the status and body. Raise `OSError` if
+        the node is unreachable.
+        """
         url, certificate = self.endpoint(name)
         parts = urlsplit(url)
         connection = http.client.HTTPSConnection(
@@ -246,29 +266,33 @@ class LocalNetwork:
             connection.close()
 
     def status(self, name: str, timeout_s: float = 3.0) -> dict[str, Any]:
-        """`/v1/status`, or `Trouble` with the node's own words."""
+        """Return a node's `/v1/status`. Raise `Trouble` with the response body if the request
+        fails.
+        """
         code, body = self.get(name, "/v1/status", timeout_s)
         if code != 200:
             raise Trouble(
-                f"{name} answered {code} to /v1/status: {body[:300].decode(errors='replace')}"
+                f"{name} returned HTTP {code} for /v1/status: {body[:300].decode(errors='replace')}"
             )
         return dict(json.loads(body))
 
     def metrics(self, name: str) -> dict[str, float]:
-        """Every sample of `/metrics` by its full name with labels."""
+        """Return every sample from `/metrics`, keyed by its full name including labels."""
         _, body = self.get(name, "/metrics")
         lines = [line for line in body.decode().splitlines() if line and not line.startswith("#")]
         return {key: float(value) for key, _, value in (line.rpartition(" ") for line in lines)}
 
     def wait_ready(self, name: str, timeout_s: float = 120.0) -> None:
-        """Until `/readyz` says yes; `Trouble` with the end of its log if it does not come up."""
+        """Wait until `/readyz` succeeds. Raise `Trouble` with the tail of the log if the process
+        exits or times out.
+        """
         until = time.monotonic() + timeout_s
-        answer = "no answer"
+        answer = "no response"
         while time.monotonic() < until:
             running = self.running[name]
             if running.process.poll() is not None:
                 raise Trouble(
-                    f"{name} ended with {running.process.returncode}:\n{tail(running.log)}"
+                    f"{name} exited with status {running.process.returncode}:\n{tail(running.log)}"
                 )
             try:
                 code, body = self.get(name, "/readyz")
@@ -283,7 +307,7 @@ class LocalNetwork:
         )
 
     def leader(self) -> str:
-        """The name of the member that leads now, as most running members see it."""
+        """Return the name of the current leader, according to most running validators."""
         votes: dict[int, int] = {}
         for name in self.members:
             if name in self.running:
@@ -294,19 +318,26 @@ class LocalNetwork:
         return next(str(entry["name"]) for entry in members if entry["id"] == leader)
 
     def cpu_s(self, name: str) -> float:
-        """Processor seconds of a node so far, user and system, with its threads (and children it has waited for)."""
+        """Return a node's user and system CPU seconds so far, including its threads and the
+        children it has waited for.
+        """
         fields = Path(f"/proc/{self.running[name].pid}/stat").read_text().rpartition(")")[2].split()
         return sum(int(fields[index]) for index in (11, 12, 13, 14)) / TICKS_PER_S
 
     def memory_mb(self, name: str, kind: str = "RssAnon") -> int:
-        """`RssAnon`: what the node itself has now. `VmHWM`: the most that ever was resident, with the pages of database files that it
-        had mapped, which the kernel takes back when somebody needs the room."""
+        """Return a node's memory use in MB.
+
+        `RssAnon` is its current anonymous memory. `VmHWM` is its peak resident size, including
+        mapped database pages that the kernel can reclaim.
+        """
         status = Path(f"/proc/{self.running[name].pid}/status").read_text()
         line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
         return int(line.split()[1]) // 1024
 
     def wait_same_state(self, names: Iterable[str], timeout_s: float = 120.0) -> dict[str, str]:
-        """State roots once all `names` stand at one height with one root. Their name → root in hex."""
+        """Wait until all nodes in `names` have the same state root. Return the hex roots by node
+        name.
+        """
         names = list(names)
         until = time.monotonic() + timeout_s
         roots: dict[str, str] = {}
@@ -322,25 +353,27 @@ class LocalNetwork:
             if len(seen) == len(names) and len(set(roots.values())) == 1:
                 return roots
             time.sleep(0.1)
-        raise Trouble(f"not at one state after {timeout_s:.0f} s: {roots}")
+        raise Trouble(f"the nodes did not reach the same state within {timeout_s:.0f} s: {roots}")
 
 
 def wait_until(true: Callable[[], object], otherwise: str, seconds: float = START_S) -> None:
-    """Return once `true()` is; `Trouble` with the sentence after so many seconds."""
+    """Poll until `true()` returns a true value. After `seconds`, raise `Trouble` with the message
+    `otherwise`.
+    """
     end = time.monotonic() + seconds
     while not true():
         if time.monotonic() > end:
-            raise Trouble(f"{otherwise} within {seconds:.0f} seconds")
+            raise Trouble(f"timed out after {seconds:.0f} seconds: {otherwise}")
         time.sleep(0.05)
 
 
 def tallystick(*arguments: str) -> list[str]:
-    """The command line of the one command, by this interpreter."""
+    """Return the command line that runs `tallystick` with the current interpreter."""
     return [sys.executable, "-m", "tallystick", *arguments]
 
 
 def trusting(certificate: Path) -> ssl.SSLContext:
-    """TLS 1.3 to the holder of this very certificate."""
+    """Return a TLS 1.3 client context that trusts only `certificate`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -350,13 +383,17 @@ def trusting(certificate: Path) -> ssl.SSLContext:
 
 
 def free_ports(count: int, first: int = 0) -> int:
-    """The first of `count` neighbouring ports that are free now, from `first` on and below what clients' sockets are given. 0: from
-    TALLYSTICK_FIRST_PORT, by which two who make networks at the same time keep apart, or 7600."""
+    """Return the first of `count` consecutive free ports, at or above `first` and below the
+    ephemeral range.
+
+    If `first` is 0, the search starts at TALLYSTICK_FIRST_PORT, or at 7600. Set that variable to
+    keep concurrently created networks apart.
+    """
     first = first or int(os.environ.get(FIRST_PORT, "7600"))
     for base in range(first, 30_000, 100):
         if all(is_free(base + offset) for offset in range(count)):
             return base
-    raise Trouble(f"there is no row of free ports between {first} and 30000")
+    raise Trouble(f"not enough consecutive free ports between {first} and 30000")
 
 
 def is_free(port: int) -> bool:
@@ -370,7 +407,9 @@ def is_free(port: int) -> bool:
 
 
 def stop_left_over(folder: Path, timeout_s: float = 10.0) -> None:
-    """End what an earlier run left running from `folder`: only processes whose command line names it."""
+    """Stop the processes that an earlier run left in `folder`. Only processes whose command line
+    contains `folder` are signalled.
+    """
     pids = folder / "pids"
     if not pids.is_file():
         return

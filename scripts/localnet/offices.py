@@ -1,6 +1,7 @@
-"""What a bank runs beside its node for its payment system: its books, an ISO 20022 hub, and the folders between them.
+"""Runs the services that connect a bank's payment hub to its node: a books service, an ISO 20022
+gateway and their message directories.
 
-Not here: what is in the messages (`demos.iso_day`), and how the network itself runs (`localnet.network`).
+The messages are generated in `demos.iso_day`, and the network is run by `localnet.network`.
 """
 
 import http.client
@@ -47,13 +48,13 @@ listen = "127.0.0.1:{port}"
 
 @dataclass(frozen=True, slots=True)
 class Office:
-    """One bank's."""
+    """One bank's books service and ISO 20022 gateway."""
 
     network: LocalNetwork
     bank: str
     bic: str
     port: int
-    """Of its books; the hub has the next one."""
+    """The port of the books service. The gateway uses the next port."""
 
     @property
     def folder(self) -> Path:
@@ -61,23 +62,23 @@ class Office:
 
     @property
     def messages(self) -> Path:
-        """With the folders `in`, `out` and `received`."""
+        """The directory that contains the message directories `in`, `out` and `received`."""
         return self.folder / "messages"
 
     @property
     def network_file(self) -> Path:
-        """The network as this bank's people see it: with their own books."""
+        """The bank's network file, which points to its own books service."""
         return self.network.folder / f"{self.bank}.json"
 
     @property
     def account(self) -> str:
-        """The bank's own account on the ledger."""
+        """The bank's root account on the ledger."""
         entries = self.network.document["participants"]
         found: str = next(each["root_account"] for each in entries if each["name"] == self.bank)
         return found
 
     def found(self) -> None:
-        """Write its configuration, with keys of its own."""
+        """Generate keys and write the configuration for both services."""
         root = self.network.folder
         books = found_books(
             BooksPlan(self.folder, self.network_file, root / "tokens" / "books.jwt", root / "tokens" / "jwks.json", self.port, name=f"{self.bank}-books")
@@ -95,11 +96,11 @@ class Office:
         (self.folder / "iso.toml").write_text(iso)
 
     def name_of(self, what: str) -> str:
-        """By what the network knows the process."""
+        """Return the name under which the network tracks one of the two processes."""
         return f"{self.bank}'s {what}"
 
     def start(self, what: str) -> None:
-        """Start the books or the hub."""
+        """Start the books service or the gateway."""
         log = self.folder / f"{what}.log"
         with log.open("ab") as output:
             process = subprocess.Popen(
@@ -111,15 +112,16 @@ class Office:
         self.network.write_pids()
 
     def kill(self, what: str) -> None:
-        """SIGKILL, as a power cut would have it."""
+        """Kill a process with SIGKILL to simulate a power failure."""
         self.network.kill(self.name_of(what))
 
     def answers(self, what: str) -> bool:
-        """Whether it takes requests. `Trouble` if it has ended."""
+        """Return whether the service responds to requests. Raise `Trouble` if it has exited."""
         running = self.network.running[self.name_of(what)]
         if running.process.poll() is not None:
             raise Trouble(
-                f"{running.name} ended with {running.process.returncode}:\n{tail(running.log)}"
+                f"{running.name} exited with status {running.process.returncode}:\n"
+                f"{tail(running.log)}"
             )
         port = self.port + (what == HUB)
         trust = trusting(self.folder / "keys" / "tls.crt")
@@ -133,24 +135,26 @@ class Office:
             connection.close()
 
     def wait_for(self, what: str, timeout_s: float = 180.0) -> None:
-        """Until it takes requests; `Trouble` with the end of its log if it does not come up."""
+        """Wait until the service responds. Raise `Trouble` with the tail of its log if it does not
+        start.
+        """
         until = time.monotonic() + timeout_s
         while not self.answers(what):
             if time.monotonic() > until:
                 log = self.network.running[self.name_of(what)].log
                 raise Trouble(
-                    f"{self.name_of(what)} does not answer after {timeout_s:.0f} s:\n{tail(log)}"
+                    f"{self.name_of(what)} did not respond within {timeout_s:.0f} s:\n{tail(log)}"
                 )
             time.sleep(0.1)
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """A command by somebody of this bank, in the office's folder."""
+        """Run a `tallystick` command in the bank's directory."""
         return subprocess.run(
             tallystick(*words), cwd=self.folder, capture_output=True, text=True, check=False
         )
 
     def must(self, *words: str) -> dict[str, Any]:
-        """What a command says to machines. `Trouble` if it fails."""
+        """Run a command with `--json` and return the parsed output. Raise `Trouble` if it fails."""
         done = self.run(*words, "--json")
         if done.returncode != 0:
             raise Trouble(f"{self.bank}: tallystick {' '.join(words)}: {done.stdout}{done.stderr}")
@@ -158,7 +162,7 @@ class Office:
 
 
 def found_offices(network: LocalNetwork, bics: Iterable[str]) -> list[Office]:
-    """One office for each bank with a node, in their order."""
+    """Create an `Office` for each bank that has a validator, in the order of the banks."""
     first = urlsplit(network.document["endpoints"][0]["url"]).port or 0
     banks = dict(zip(network.members, bics, strict=True))
     port = free_ports(2 * len(banks), first + 100)
@@ -171,7 +175,9 @@ def found_offices(network: LocalNetwork, bics: Iterable[str]) -> list[Office]:
 
 
 async def exchange_cards(offices: Sequence[Office]) -> None:
-    """Make each hub's card, and hand it to the others, as `tallystick iso card` and `iso know` do."""
+    """Create each gateway's descriptor and make the other gateways trust it, as
+    `tallystick iso card` and `iso know` do.
+    """
     settings = {each.bank: load_config(each.folder / "iso.toml") for each in offices}
     for each in offices:
         async with open_desk(settings[each.bank]) as desk:

@@ -1,7 +1,9 @@
-"""A network that was founded a month ago, and on which a practice town has paid since: to play that month would take one.
+"""Creates a network with a month of backdated payments from a simulated town, without waiting a
+month.
 
-The ledger is a real one. Each payment is signed, checked and executed, and each block is certified with the members' own keys; only the blocks' times are those of
-the town. Nodes start on it as after a stop, and the books follow it from its first block.
+The ledger is real: each payment is signed, validated and executed, and each block is certified with
+the validators' keys. Only the block times are simulated. The nodes start on it as they would after
+a shutdown, and the books service indexes it from the first block.
 """
 
 import shutil
@@ -46,7 +48,7 @@ from tallystick.wallet.signers import LocalSigner
 
 ASSET: Final = "USD"
 PERSON, FIRM = 1, 3
-"""Tiers."""
+"""The tiers of individuals and of businesses."""
 FUNDS_MINOR: Final = 10_000_000_00
 BLOCK_MS: Final = 15 * MINUTE_MS
 _TOGETHER: Final = 200
@@ -54,7 +56,7 @@ _TOGETHER: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class Customer:
-    """One of the town on the ledger."""
+    """A simulated customer's bank, ledger account and signing key."""
 
     bank: str
     account: AccountId
@@ -62,7 +64,9 @@ class Customer:
 
 
 def found_days_ago(folder: Path, days: int) -> None:
-    """Make a network of four banks in `folder` whose limits are those of practice towns."""
+    """Create a network of four banks in `folder`, dated `days` days ago, with the AML limits that
+    simulated towns assume.
+    """
     rules = tuple(
         RuleEntry(rule, 1, ASSET, tier, times * cap_minor)
         for tier, cap_minor in ((PERSON, PERSON_LIMIT_MINOR), (FIRM, FIRM_LIMIT_MINOR))
@@ -75,7 +79,11 @@ def found_days_ago(folder: Path, days: int) -> None:
 def live_through(
     network: LocalNetwork, town: Town, names: Iterable[bytes], moves: Sequence[Move]
 ) -> dict[bytes, Customer]:
-    """Open and fund an account for each of `names`, and order the moves at their times. Before the first start of any member. Returns the customers by their names."""
+    """Open and fund an account for each of `names`, and write `moves` to the ledger at their
+    simulated times.
+
+    Call this before any validator first starts. Returns the customers by name.
+    """
     first, *others = (network.folder_of(name) for name in network.members)
     config = load_config(first / "node.toml")
     store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
@@ -95,25 +103,31 @@ def live_through(
 
 
 def transfer(press: Press, customers: dict[bytes, Customer], move: Move) -> bytes:
-    """Return a move as a signed Transfer."""
+    """Return a simulated payment as a signed `Transfer`."""
     payer, payee = customers[move.payer], customers[move.payee].account
     return press.transfer(payer.signer, payer.account, payee, ASSET, move.amount_minor, token_bytes(32))  # fmt: skip
 
 
 def copy_ledger(source: Path, folder: Path) -> None:
-    """Give the member in `folder` the ledger of the one in `source`, and the key that opens it."""
+    """Copy the ledger and its storage key from the validator in `source` to the one in `folder`."""
     shutil.copytree(source / "data", folder / "data", dirs_exist_ok=True)
     shutil.copy(source / "keys" / "storage.key", folder / "keys" / "storage.key")
 
 
 def guarded(path: Path, height: Height, link: Link) -> bytes:
-    """Return a new guard's record once it has agreed to vote for this block, durable beside the key; the same for every member."""
+    """Write a new double-sign guard file that records a vote for this block, and return the record.
+    It is the same for every validator.
+    """
     guard = Guard(0, None)
-    invariant(guard.may_commit(View(0), height, link), "a new guard refuses its first vote")
+    invariant(
+        guard.may_commit(View(0), height, link), "a new double-sign guard refused its first vote"
+    )
     record = guard.record()
     file = GuardFile(path)
     try:
-        invariant(file.read() is None, "a member that has signed cannot be given another ledger")
+        invariant(
+            file.read() is None, "cannot replace the ledger of a validator that has already signed"
+        )
         file.write(record)
         file.sync()
     finally:
@@ -122,7 +136,7 @@ def guarded(path: Path, height: Height, link: Link) -> bytes:
 
 
 class _Blocks:
-    """Makes blocks as the members would have."""
+    """Builds and certifies blocks as the validators would have."""
 
     def __init__(self, network: LocalNetwork, store: NodeStore) -> None:
         self.press = Press.of(network)
@@ -136,12 +150,12 @@ class _Blocks:
         self._last: Certificate | None = None
 
     def seal(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """Order these in one block of the press's time, and return their outcomes."""
+        """Execute transactions in one block dated `press.now_ms`, and return their outcomes."""
         ledger = self._ledger
         bodies = [each for each in map(self._checker.check, raws) if isinstance(each, CheckedBody)]
         parent, time_ms = ledger.link, max(ledger.time_ms, self.press.now_ms or 0)
         if len(bodies) < len(raws) or ledger.block_fault(parent, time_ms, bodies) is not None:
-            raise Trouble(f"no member would vote for block {ledger.height + 1} of the past")
+            raise Trouble(f"backdated block {ledger.height + 1} is invalid")
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         position = ledger.members.epoch, View(0), Height(layer.header.height)
         said = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
@@ -150,10 +164,15 @@ class _Blocks:
         ledger.apply(layer.link, self._last)
         if ledger.height % _TOGETHER == 0:
             self._store.write([ledger.rows.drain()])
-        return [OUTCOME.decode(each) for each in present(layer.record, "no record").outcomes]
+        return [
+            OUTCOME.decode(each)
+            for each in present(layer.record, "the executed block has no record").outcomes
+        ]
 
     def end(self) -> None:
-        """Write the rest, and what guards and engines know after the last block."""
+        """Write the remaining blocks, and the state of the double-sign guards and consensus engines
+        after the last block.
+        """
         ledger = self._ledger
         records = {guarded(keys / "guard", ledger.height, ledger.link) for keys in self._keys.values()}  # fmt: skip
         engine = RECORD.encode(EngineRecord(View(0), self._last, None))

@@ -1,6 +1,6 @@
-"""A network whose nodes are of two releases: this checkout's, and an earlier one that git still has.
+"""Runs a network with nodes of two releases: this checkout and an earlier release taken from git.
 
-The earlier release runs from its own files with the packages of this environment.
+The earlier release runs from its own source files, using the packages of the current environment.
 """
 
 import json
@@ -20,30 +20,34 @@ from localnet.network import OBSERVER, LocalNetwork, Trouble, free_ports
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EARLIER = "f95818e"
-"""The commit of the last release, 0.1.0."""
+"""The commit of the previous release, 0.1.0."""
 EARLIER_VERSION = "0.1.0"
 TODAY = sys.executable
 
 AUDITOR = "auditor"
-"""A second observer, so that each release can have one."""
+"""A second observer, so that each release can run one."""
 AUDITOR_ID = 1001
 STOP_SECONDS_MAX = 60.0
 
 
 def why_not_at_hand() -> str | None:
-    """Return a sentence if git cannot give us the last release, else None."""
+    """Return the reason why git cannot provide the previous release, or None if it can."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
-        return "this is not a git checkout, so the last release is not at hand"
+        return "the previous release is unavailable because this is not a git checkout"
     look = ["git", "cat-file", "-e", f"{EARLIER}^{{commit}}"]
     if subprocess.run(look, cwd=ROOT, capture_output=True, check=False).returncode != 0:
-        return f"git has no commit {EARLIER}, the last release, as in a shallow clone: `git fetch --unshallow` brings it"
+        return (
+            f"the previous release (commit {EARLIER}) is not in this clone; if it is shallow, run "
+            "`git fetch --unshallow`"
+        )
     return None
 
 
 def earlier_release(folder: Path) -> str:
-    """Unpack the last release there, and give it an interpreter that finds its `tallystick`. Returns the interpreter's path.
+    """Unpack the previous release into `folder`, and return the path of a Python interpreter that
+    imports it.
 
-    `Trouble` where git no longer has that commit.
+    Raises `Trouble` if git does not have that commit.
     """
     if why := why_not_at_hand():
         raise Trouble(why)
@@ -55,7 +59,8 @@ def earlier_release(folder: Path) -> str:
     made = [sys.executable, "-m", "venv", "--without-pip", str(source / ".venv")]
     subprocess.run(made, check=True)
     (site,) = (source / ".venv" / "lib").glob("python*/site-packages")
-    # Folders on a .pth line are searched, and their own .pth files, which lead to this checkout, are not read.
+    # Directories listed in a .pth file are searched, but their own .pth files, which point to this
+    # checkout, are not read.
     (site / "earlier.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
     named = site / f"tallystick-{EARLIER_VERSION}.dist-info"
     named.mkdir()
@@ -66,13 +71,15 @@ def earlier_release(folder: Path) -> str:
     where = "import tallystick.node; print(tallystick.node.__file__)"
     told = subprocess.run([python, "-P", "-c", where], capture_output=True, text=True, check=True)
     if not Path(told.stdout.strip()).is_relative_to(source):
-        raise Trouble(f"{python} runs {told.stdout.strip()}, not the last release")
+        raise Trouble(f"{python} imports {told.stdout.strip()} instead of the previous release")
     return str(python)
 
 
 @dataclass(slots=True)
 class MixedNetwork(LocalNetwork):
-    """Four members and two observers in one folder; `python_of` says which interpreter, so which release, runs each."""
+    """A network of four validators and two observers on mixed releases. `python_of` maps each node
+    to the interpreter of its release.
+    """
 
     python_of: dict[str, str] = field(default_factory=dict)
 
@@ -85,7 +92,9 @@ class MixedNetwork(LocalNetwork):
     def found(
         cls, folder: Path, python: str, engine: str, *, auditor: bool = True, keep: bool = False
     ) -> "MixedNetwork":
-        """`network init` by that interpreter's release, which is to run all nodes at first. Nothing runs yet."""
+        """Run `network init` with the release of `python`, and assign all nodes to that release. No
+        node is started.
+        """
         port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or free_ports(20)
         words = ("network", "init", str(folder), "--engine", engine, "--base-port", str(port))
         run(python, *words)
@@ -98,7 +107,7 @@ class MixedNetwork(LocalNetwork):
         return made
 
     def _add_auditor(self, python: str) -> None:
-        """With the keys that another network made for its own observer."""
+        """Add the second observer, reusing the observer keys of a throwaway network."""
         other = self.folder.with_name(f"{self.folder.name}-other")
         run(python, "network", "init", str(other))
         ours, theirs = self.folder_of(OBSERVER), other / "observers" / OBSERVER
@@ -135,34 +144,41 @@ class MixedNetwork(LocalNetwork):
         return [*command_of(self.python_of[name]), role]
 
     def replace(self, name: str, python: str, ready_s: float) -> float:
-        """What an operator does on one machine: stop the node, install the other release, start it, wait until it is ready.
+        """Switch one node to another release as an operator would: stop it, restart it with
+        `python`, and wait until it is ready.
 
-        Returns for how many seconds it took no work.
+        Returns the downtime in seconds.
         """
         began = time.monotonic()
         if (status := self.signal(name, signal.SIGTERM, STOP_SECONDS_MAX)) != 0:
-            raise Trouble(f"{name} was asked to stop and ended with {status}")
+            raise Trouble(f"{name} exited with status {status} after SIGTERM")
         self.python_of[name] = python
         self.start(name)
         self.wait_ready(name, ready_s)
         return time.monotonic() - began
 
     def say(self, python: str, *words: str) -> dict[str, Any]:
-        """What that release's command answers with --json, in the network's folder."""
+        """Run a command of the given release with `--json` in the network's directory, and return
+        the parsed output.
+        """
         return dict(json.loads(run(python, *words, "--json", cwd=self.folder)))
 
 
 def command_of(python: str) -> list[str]:
-    """The one command of this interpreter's release. -P: not the `tallystick` of the folder that we are in."""
+    """Return the `tallystick` command of an interpreter's release. `-P` prevents importing the
+    package from the current directory.
+    """
     return [python, "-P", "-m", "tallystick"]
 
 
 def run(python: str, *words: str, cwd: Path | None = None, exits: tuple[int, ...] = (0,)) -> str:
-    """What `tallystick` of this interpreter prints. `Trouble` if it does not end with one of `exits`."""
+    """Run `tallystick` with the given interpreter and return its output. Raise `Trouble` if the
+    exit status is not in `exits`.
+    """
     command = [*command_of(python), *words]
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
     if done.returncode not in exits:
         raise Trouble(
-            f"{' '.join(command)} ended with {done.returncode}\n{done.stdout}{done.stderr}"
+            f"{' '.join(command)} exited with status {done.returncode}\n{done.stdout}{done.stderr}"
         )
     return done.stdout

@@ -1,4 +1,6 @@
-"""A local network with the fraud service beside its books, for the demo, the bench and their tests."""
+"""A local network with the fraud service, for the fraud demo, the fraud benchmark and their
+tests.
+"""
 
 import http.client
 import json
@@ -18,25 +20,31 @@ from localnet.network import (
 
 FRAUD: Final = "fraud"
 PEOPLE: Final = ("anna", "ben")
-"""Who make and approve models."""
+"""The users who train and approve models."""
 GOVERNOR: Final = ("--as", "central-bank")
 
 
 @dataclass(slots=True)
 class ScoredNetwork(LocalNetwork):
-    """fraud.toml lies in the network's folder, where the commands look for it."""
+    """A local network that also runs the fraud service. fraud.toml is in the network's directory,
+    where the CLI looks for it.
+    """
 
     port: int = 0
 
     def ask_for_scores(self) -> None:
-        """Before the first start: every member names the service."""
+        """Configure every validator to request scores from the fraud service. Call this before the
+        first start.
+        """
         self.port = free_ports(1, int(self.entry(BOOKS)["url"].rpartition(":")[2]) + 1)
         for name in self.members:
             config = self.folder_of(name) / "node.toml"
             config.write_text(f'score_service = "{self.entry(FRAUD)["url"]}"\n{config.read_text()}')
 
     def set_up_service(self) -> str:
-        """Make keys for the service and for `PEOPLE`, open the service's account, and write fraud.toml. Returns the account."""
+        """Generate keys for the service and for `PEOPLE`, open the service's account, and write
+        fraud.toml. Return the account.
+        """
         (self.folder / "password").write_text("for trying out\n")
         (self.folder / "password").chmod(0o600)
         keys = {
@@ -57,7 +65,9 @@ class ScoredNetwork(LocalNetwork):
         return account
 
     def said(self, *words: str) -> dict[str, Any]:
-        """Return what a command says to machines. `Trouble` if that is an error."""
+        """Run a command with `--json` and return the parsed output. Raise `Trouble` if it reports
+        an error.
+        """
         command = tallystick(*words, "--json")
         run = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
         try:
@@ -69,9 +79,9 @@ class ScoredNetwork(LocalNetwork):
         return found
 
     def wait_scored(self, timeout_s: float = 180.0) -> None:
-        """Until the service has scored all that is ordered now."""
+        """Wait until the fraud service has scored every payment ordered so far."""
         height = self.status(self.members[0], timeout_s)["height"]
-        late = f"the fraud service has not come to block {height}"
+        late = f"the fraud service did not reach block {height}"
         wait_until(
             lambda: self.metrics(FRAUD)["tallystick_fraud_height"] >= height, late, timeout_s
         )
@@ -102,5 +112,5 @@ class ScoredNetwork(LocalNetwork):
 
 
 def by(name: str) -> tuple[str, ...]:
-    """Return how one of `PEOPLE` signs a decision about a model."""
+    """Return the CLI options with which one of `PEOPLE` signs a decision about a model."""
     return "--as", name, "--keystore", f"{name}.json", "--password-file", "password"

@@ -1,7 +1,8 @@
-"""Payers for the end-to-end tests and the accidents: two accounts of each bank, and every payment whose acceptance was reported.
+"""Payment clients for the end-to-end tests and `./scripts/accidents`. Each bank has two accounts,
+and every payment reported as accepted is recorded.
 
-What a client was told is the only thing that counts here: `accepted` holds what must never be lost, `settled_at` when a
-receipt of a height came back.
+Only what the clients saw counts. `accepted` holds the payments that must never be lost, and
+`settled_at` records when the first receipt for each new height arrived.
 """
 
 import asyncio
@@ -23,12 +24,14 @@ BATCH = 10
 class Town:
     network: LocalNetwork
     accepted: dict[bytes, bytes] = field(default_factory=dict)
-    """Body id → bytes."""
+    """The encoded accepted payments, by body id."""
     settled_at: list[tuple[float, int]] = field(default_factory=list)
-    """(monotonic s, height) whenever a payment came back final in a higher block than any before."""
+    """(monotonic time in seconds, height), recorded whenever a payment becomes final at a new
+    highest block.
+    """
     submitted: int = 0
     pause_s: float = 0.02
-    """Between two batches of one bank."""
+    """The pause between one bank's batches."""
 
     def __post_init__(self) -> None:
         self.press = Press.of(self.network)
@@ -37,7 +40,7 @@ class Town:
         self.accounts: dict[str, list[AccountId]] = {}
 
     async def open(self) -> None:
-        """Two accounts for each bank, the first one funded."""
+        """Open two accounts for each bank and fund the first."""
         issuer = keystore_signer(self.network, "central-bank")
         tier, _, _ = limits(self.network, "USD")
         async with NodeClient.to(self.network, self.banks[0], "central-bank") as mint:
@@ -52,12 +55,14 @@ class Town:
                 await settle(mint, [issue])
 
     def payment(self, bank: str) -> bytes:
-        """One dollar cent from the bank's first account to its second."""
+        """Return a signed payment of one US cent from the bank's first account to its second."""
         payer, receiver = self.accounts[bank]
         return self.press.transfer(self.signers[bank], payer, receiver, "USD", 1, fresh_id())
 
     async def pay_on(self, bank: str, stop: asyncio.Event) -> None:
-        """Batches through the bank's own node, waiting for `accepted`, until told to stop."""
+        """Submit batches to the bank's own node until `stop` is set, waiting for each to be
+        accepted.
+        """
         async with NodeClient.to(self.network, bank, bank) as client:
             while not stop.is_set():
                 raws = [self.payment(bank) for _ in range(BATCH)]
@@ -65,7 +70,7 @@ class Town:
                 try:
                     reply = await client.submit(raws, ACCEPTED, 5_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
-                    # The node is dead: nothing is known of this batch, so nothing is claimed.
+                    # The node is down. The batch's status is unknown, so it is not recorded.
                     await asyncio.sleep(0.05)
                     continue
                 for raw, row in zip(raws, reply.rows, strict=False):
@@ -74,7 +79,9 @@ class Town:
                 await asyncio.sleep(self.pause_s)
 
     async def settle_on(self, bank: str, stop: asyncio.Event) -> None:
-        """Single payments through the bank's own node, one after the other, each waited for until it is final."""
+        """Submit payments one at a time to the bank's own node until `stop` is set, waiting for
+        each to be final.
+        """
         async with NodeClient.to(self.network, bank, bank) as client:
             while not stop.is_set():
                 try:
@@ -88,7 +95,9 @@ class Town:
                 await asyncio.sleep(0.01)
 
     async def final_reasons(self) -> dict[bytes, int]:
-        """Body id → reason of every accepted payment, as another node answers the same bytes handed in again."""
+        """Resubmit every accepted payment to a different node, and return the reason codes by body
+        id.
+        """
         found: dict[bytes, int] = {}
         by_bank: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
         owners = {self.accounts[bank][0]: bank for bank in self.banks}
@@ -104,17 +113,21 @@ class Town:
         return found
 
     async def settle_up(self) -> int:
-        """Look after every payment that was accepted since the last time, while the payers go on; how many there were."""
+        """Check that every payment accepted since the last call has settled, and return their
+        number. The payers keep running meanwhile.
+        """
         looked_at = Town(self.network, accepted=self.accepted)
         looked_at.accounts, self.accepted = self.accounts, {}
         reasons = await looked_at.final_reasons()
         lost = [body.hex() for body in looked_at.accepted if reasons.get(body) != 0]
         if lost:
-            raise Trouble(f"{len(lost)} accepted payments are not settled: {', '.join(lost[:5])}")
+            raise Trouble(f"{len(lost)} accepted payments did not settle: {', '.join(lost[:5])}")
         return len(looked_at.accepted)
 
     async def nothing_accepted_was_lost(self) -> None:
-        """Every accepted payment is settled, and all nodes that run come to one state."""
+        """Assert that every accepted payment has settled and that all running nodes reach the same
+        state.
+        """
         reasons = await self.final_reasons()
         assert set(reasons) == set(self.accepted)
         assert all(reason == 0 for reason in reasons.values())

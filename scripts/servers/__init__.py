@@ -1,1 +1,3 @@
-"""Real servers on loopback, one file each: installed from Debian's packages or their makers', started as their own user."""
+"""Runs real third-party servers on loopback, one module each. They are installed from Debian or
+upstream packages, and each runs as its own user.
+"""

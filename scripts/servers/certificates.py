@@ -1,4 +1,6 @@
-"""A certificate authority for servers and apps on this machine: its certificate may be shown to everyone, its key stays in its folder."""
+"""A local certificate authority for the servers and apps on this machine. Its certificate is
+public, and its private key stays in its directory.
+"""
 
 import ipaddress
 from dataclasses import dataclass
@@ -23,22 +25,26 @@ NAME: Final = "Tallystick services on this machine"
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """The folder of one authority, made with its first use."""
+    """A certificate authority stored in a directory, which is created on first use."""
 
     folder: Path
 
     @property
     def certificate(self) -> Path:
-        """Whoever believes this file believes every certificate of the authority."""
+        """The path of the CA certificate. Trusting it means trusting every certificate that this CA
+        issues.
+        """
         self._make()
         return self.folder / "authority.crt"
 
     def issue(self, name: str, certificate: Path, key: Path, server: bool = False) -> None:
-        """Write a new key and its certificate for `name`. `server`: for this machine's own address instead of a client."""
+        """Generate a key and a certificate for `name`. With `server`, issue a server certificate
+        for localhost instead of a client certificate.
+        """
         authority = x509.load_pem_x509_certificate(self.certificate.read_bytes())
         secret = load_pem_private_key((self.folder / "authority.key").read_bytes(), None)
         if not isinstance(secret, ec.EllipticCurvePrivateKey):
-            raise TypeError(f"{self.folder}/authority.key is no key of ours")
+            raise TypeError(f"{self.folder}/authority.key is not an elliptic-curve private key")
         own = ec.generate_private_key(ec.SECP256R1())
         purpose = ExtendedKeyUsageOID.SERVER_AUTH if server else ExtendedKeyUsageOID.CLIENT_AUTH
         made = (

@@ -1,6 +1,7 @@
-"""Kafka, one broker that is its own controller (KRaft), on loopback: for `tallystick relay` and whoever reads its events.
+"""Runs a single Kafka broker in KRaft mode on loopback, for `tallystick relay` and its consumers.
 
-Decided here: listeners, memory, how long events stay. Its programs come from Maven Central (`servers.maven`).
+This module sets the listeners, heap size and retention. Kafka is downloaded from Maven Central
+(`servers.maven`).
 """
 
 import base64
@@ -24,12 +25,14 @@ if TYPE_CHECKING:
     from cloudevents.core.base import BaseCloudEvent
 
 PORT: Final = 9092
-"""Of three: without signing in, its controller's, and with TLS and a password."""
+"""The first of three ports: plaintext, controller, and TLS with a password."""
 VERSION: Final = "4.3.1"
 LOG_VERSION: Final = "1.7.36"
-"""Of SLF4J, as Kafka has it: without a writer for it, Kafka would not say why it ends."""
+"""The SLF4J version that Kafka uses. Without a logging back end, Kafka would not report why it
+exits.
+"""
 TOPIC: Final = "tallystick.entries"
-"""Where a relay publishes unless its relay.toml names another."""
+"""The relay's default topic, which relay.toml can override."""
 USER: Final = "kafka"
 HEAP_MB: Final = 384
 
@@ -65,19 +68,19 @@ log.segment.bytes=67108864
 
 @dataclass(frozen=True, slots=True)
 class Broker:
-    """A running Kafka. Whoever signs in uses the next port but one."""
+    """A running Kafka broker. Authenticated clients connect to `port` + 2."""
 
     kept: Kept
     port: int
 
     @property
     def address(self) -> str:
-        """What clients call `bootstrap.servers`."""
+        """The address for a client's `bootstrap.servers`."""
         return f"127.0.0.1:{self.port}"
 
     @property
     def secure_settings(self) -> tuple[str, ...]:
-        """Lines of relay.toml that let a relay sign in, over TLS."""
+        """The relay.toml lines for an authenticated TLS connection."""
         folder = self.kept.folder
         return (
             f'brokers = ["127.0.0.1:{self.port + 2}"]',
@@ -88,8 +91,11 @@ class Broker:
         )
 
     def relay_settings(self, folder: Path, books: Path, *more: str) -> Path:
-        """Write relay.toml into `folder` for the books of this books.toml, and return it. `more`: further lines of it. Then
-        `tallystick relay run --config FILE`."""
+        """Write relay.toml into `folder` and return its path, for use with
+        `tallystick relay run --config FILE`.
+
+        `books` is the path of books.toml, and `more` holds additional lines.
+        """
         file = folder / "relay.toml"
         brokers = (
             ()
@@ -102,7 +108,10 @@ class Broker:
         return file
 
     async def events(self, topic: str = TOPIC) -> "list[BaseCloudEvent]":
-        """Return all events that are committed in the topic now, each account's in order; `event.get_data()` is the entry. None without a topic."""
+        """Return all committed events in the topic, or an empty list if the topic does not exist.
+
+        The events of each account are in order, and `event.get_data()` returns the entry.
+        """
         from aiokafka import AIOKafkaConsumer, TopicPartition
         from aiokafka.admin import AIOKafkaAdminClient
         from cloudevents.core.bindings.kafka import KafkaMessage, from_binary
@@ -138,19 +147,21 @@ class Broker:
 
 
 def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
-    """Have it running. Returns what to put into relay.toml. `port`: 0 is the one it had last time."""
+    """Start Kafka and return the settings to add to relay.toml. A `port` of 0 reuses the previous
+    port.
+    """
     broker = start_broker(kept, port)
     return [
-        f"Kafka runs at {broker.address}. For relay.toml:",
+        f"Kafka is running at {broker.address}. Add to relay.toml:",
         f'  brokers = ["{broker.address}"]',
         "Or with TLS and a password:",
         *(f"  {each}" for each in broker.secure_settings),
-        f"End it: ./scripts/services stop kafka --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop kafka --folder {kept.folder.parent}",
     ]
 
 
 def start_broker(kept: Kept, port: int = 0) -> Broker:
-    """Start Kafka unless it runs, and return once it takes requests."""
+    """Start Kafka if it is not running, and wait until it accepts requests."""
     programs = _programs()
     make_user(USER)
     folder = kept.make(USER)
@@ -165,12 +176,14 @@ def start_broker(kept: Kept, port: int = 0) -> Broker:
         if not (folder / "data" / "meta.properties").exists():
             _found(kept, programs, settings)
         kept.start("kafka", [*_java(programs), "kafka.Kafka", str(settings)], USER)
-    wait_until(lambda: _answers(broker), f"Kafka does not answer: see {folder}/kafka.log")
+    wait_until(lambda: _answers(broker), f"Kafka is not responding; see {folder}/kafka.log")
     return broker
 
 
 def _programs() -> str:
-    """The class path of Kafka, and of what writes its log. All folders of servers share one copy."""
+    """Return the class path for Kafka and its logging back end. All server directories share one
+    copy.
+    """
     folder = kept_folder(None) / "packages"
     found = (
         packages(folder, "org.apache.kafka", "kafka_2.13", VERSION),
@@ -188,7 +201,9 @@ def _java(programs: str) -> list[str]:
 
 
 def _found(kept: Kept, programs: str, settings: Path) -> None:
-    """Make the certificate, the password and an empty data folder; whatever an interrupted attempt left is removed."""
+    """Create the certificate, the password and an empty data directory, removing anything left by
+    an interrupted attempt.
+    """
     folder = kept.folder
     shutil.rmtree(folder / "data", ignore_errors=True)
     key, certificate, both = folder / "tls.key", folder / "tls.crt", folder / "tls.pem"
@@ -216,14 +231,14 @@ def _found(kept: Kept, programs: str, settings: Path) -> None:
         **as_user(USER),
     )  # fmt: skip
     if run.returncode:
-        raise Trouble(f"Kafka could not prepare its data folder: {run.stderr.strip()[-500:]}")
+        raise Trouble(f"Kafka could not format its data directory: {run.stderr.strip()[-500:]}")
 
 
 def _answers(broker: Broker) -> bool:
-    """Whether it takes requests. `Trouble` if it has ended."""
+    """Return whether Kafka accepts connections. Raise `Trouble` if it has exited."""
     if not broker.kept.running():
         log = (broker.kept.folder / "kafka.log").read_text(errors="replace")
-        raise Trouble(f"Kafka has ended: {log.strip()[-500:]}")
+        raise Trouble(f"Kafka exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:
         probe.settimeout(1.0)
         return probe.connect_ex(("127.0.0.1", broker.port)) == 0

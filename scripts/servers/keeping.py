@@ -1,7 +1,7 @@
-"""A folder for each server: its data, its logs, and the processes that were started there and are ended by number.
+"""Manages one directory per server, containing its data, its logs and the ids of its processes.
 
-Decided here: who owns the folder, that only processes of ours are ever signalled, how packages are installed without starting
-anything. Not here: what a server needs (its own file).
+This module sets the directory's owner, signals only processes that it started, and installs
+packages without starting their services. Server-specific setup is in each server's module.
 """
 
 import contextlib
@@ -20,14 +20,16 @@ from typing import Any
 from localnet.network import Trouble, is_free, wait_until
 
 POLICY = Path("/usr/sbin/policy-rc.d")
-"""Debian asks this file whether a package may start its server."""
+"""Debian runs this script to decide whether a package may start its service."""
 STOP_S = 30.0
 LOCK_S = 300
-"""How long apt-get waits while another one runs."""
+"""How long apt-get waits for another apt-get to release the lock."""
 
 
 def kept_folder(named: Path | None) -> Path:
-    """Where all servers keep their data. Root's lies outside the checkout, since servers run as users who may not enter it."""
+    """Return the parent directory of all servers' data. For root it is outside the checkout,
+    because the servers run as users who cannot access the checkout.
+    """
     if named is not None:
         return named.resolve()
     if os.getuid() == 0:
@@ -37,12 +39,14 @@ def kept_folder(named: Path | None) -> Path:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """One server's folder."""
+    """One server's directory, and the processes started from it."""
 
     folder: Path
 
     def make(self, user: str = "") -> Path:
-        """The folder, there and owned by the user that the server runs as; nobody else may enter."""
+        """Create the directory, accessible only to the user that the server runs as, and return its
+        path.
+        """
         self.folder.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         self.folder.mkdir(exist_ok=True, mode=0o700)
         if user and os.getuid() == 0:
@@ -52,10 +56,13 @@ class Kept:
     def start(
         self, name: str, command: Sequence[str], user: str = "", env: dict[str, str] | None = None
     ) -> int:
-        """Start a process that outlives this one; its number is kept, its words go to `NAME.log`."""
+        """Start a detached process and return its id. The id is saved in `NAME.pid`, and the output
+        goes to `NAME.log`.
+        """
         with (self.folder / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
-                # Begun in the background of a shell, it would inherit that SIGINT is ignored, and never end by it.
+                # If started as a shell background job, the process would inherit an ignored SIGINT
+                # and could not be stopped with it.
                 ["env", "--default-signal=INT", *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -69,29 +76,36 @@ class Kept:
         return process.pid
 
     def settle_port(self, wanted: int, usual: int, count: int = 1, lasting: bool = False) -> int:
-        """The first of the server's ports, noted for the next time: the wanted one, or that of last time, or the usual one. `lasting`: its data
-        names the port, so no other will do."""
+        """Choose the server's first port and record it for the next start.
+
+        The port is `wanted` if given, else the previous port, else `usual`. With `lasting`, the
+        port is stored in the server's data and cannot change.
+        """
         used = self.port()
         port = wanted or used or usual
         if used and port != used and (lasting or self.running()):
-            way = "--anew makes another, without its data" if lasting else "stop it first"
-            raise Trouble(f"this {self.folder.name} has port {used}: {way}")
+            way = (
+                "use --anew to recreate it, which deletes its data" if lasting else "stop it first"
+            )
+            raise Trouble(f"{self.folder.name} is already configured for port {used}; {way}")
         ports = range(port, port + count)
         if not self.running():
-            with contextlib.suppress(Trouble):  # one that was killed keeps them for a moment
+            with contextlib.suppress(Trouble):  # a killed server holds its ports briefly
                 wait_until(lambda: all(map(is_free, ports)), "", 5.0)
             if taken := [each for each in ports if not is_free(each)]:
-                raise Trouble(f"port {taken[0]} is in use: choose another with --port")
+                raise Trouble(f"port {taken[0]} is in use; choose another with --port")
         (self.folder / "port").write_text(str(port))
         return port
 
     def port(self) -> int:
-        """The first port that the server had last; 0: it never ran."""
+        """Return the first port that the server last used, or 0 if it has never run."""
         note = self.folder / "port"
         return int(note.read_text()) if note.exists() else 0
 
     def processes(self) -> Iterator[tuple[str, int]]:
-        """(name, number) of what was started here and still runs."""
+        """Yield (name, process id) for each process started from this directory that is still
+        running.
+        """
         for path in sorted(self.folder.glob("*.pid"), reverse=True) if self.folder.is_dir() else ():
             pid, begun = path.read_text().split()
             if _begun(int(pid)) == begun:
@@ -101,16 +115,19 @@ class Kept:
         return any(True for _ in self.processes())
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> bool:
-        """End them in the reverse order of their names. False if none ran. SIGKILL reaches what they have started, too: nobody else would end it."""
+        """Stop the processes in reverse order of their names. Return False if none was running.
+
+        SIGKILL is sent to the whole process group, because nothing else would stop the children.
+        """
         stopped = list(self.processes())
         for name, pid in stopped:
             (os.killpg if how == signal.SIGKILL else os.kill)(pid, how)
-            wait_until(partial(_ended, pid), f"{name} does not end", STOP_S)
+            wait_until(partial(_ended, pid), f"{name} did not exit", STOP_S)
             (self.folder / f"{name}.pid").unlink()
         return bool(stopped)
 
     def remove(self) -> None:
-        """End it, and remove all of its data."""
+        """Stop the server and delete all of its data."""
         self.stop()
         shutil.rmtree(self.folder, ignore_errors=True)
 
@@ -120,7 +137,9 @@ def _ended(pid: int) -> bool:
 
 
 def _begun(pid: int) -> str:
-    """When a process began, so that its number is not taken for another's later; empty: it does not run."""
+    """Return a process's start time, or an empty string if it is not running. The start time guards
+    against reuse of the process id.
+    """
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -130,7 +149,7 @@ def _begun(pid: int) -> str:
 
 
 def make_user(name: str) -> None:
-    """Have a user who owns nothing but a server's folder."""
+    """Create a system user for a server, if running as root and the user does not exist."""
     if os.getuid() != 0:
         return
     try:
@@ -139,11 +158,13 @@ def make_user(name: str) -> None:
         command = ["useradd", "--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", name]  # fmt: skip
         run = subprocess.run(command, capture_output=True, text=True, check=False)
         if run.returncode:
-            raise Trouble(f"no user {name} could be made: {run.stderr.strip()}") from None
+            raise Trouble(f"could not create user {name}: {run.stderr.strip()}") from None
 
 
 def as_user(user: str) -> dict[str, Any]:
-    """For `subprocess`: run as this user, if we may choose."""
+    """Return the `subprocess` arguments for running as `user`. They are empty unless running as
+    root.
+    """
     if not user or os.getuid() != 0:
         return {}
     entry = pwd.getpwnam(user)
@@ -151,9 +172,12 @@ def as_user(user: str) -> dict[str, Any]:
 
 
 def install(*packages: str) -> None:
-    """Install packages of Debian's, and start none of their servers."""
+    """Install Debian packages without starting their services."""
     if os.getuid() != 0 or shutil.which("apt-get") is None:
-        raise Trouble(f"install it first, on Debian: sudo apt-get install {' '.join(packages)}")
+        raise Trouble(
+            "required packages are missing; on Debian, run: sudo apt-get install "
+            f"{' '.join(packages)}"
+        )
     print(f"services: apt-get install {' '.join(packages)}", file=sys.stderr)
     with _nothing_starts():
         for words in (["install"], ["update"], ["install"]):

@@ -1,7 +1,9 @@
-"""Keycloak, the issuer that a bank runs: tokens for its apps, and sign-in with a second factor for its people. On loopback, over TLS.
+"""Runs Keycloak on loopback over TLS as a bank's identity provider. It issues tokens to apps and
+signs in users with a second factor.
 
-Decided here: how it is built, started and asked to make realms. What a realm holds stands in `keycloak-realm.json`; who gets one, and
-the files that nodes, books and apps read, are made in `keycloak_realms`, which starts it for `./scripts/services`.
+This module builds and starts Keycloak and calls its admin API. The realm template is
+`keycloak-realm.json`. `keycloak_realms` creates the realms and the files that nodes, the books
+service and apps read, and starts Keycloak for `./scripts/services`.
 """
 
 import contextlib
@@ -29,10 +31,12 @@ VERSION: Final = "26.7.3"
 USER: Final = "keycloak"
 HEAP_MB: Final = 512
 START_S: Final = 600.0
-"""The first start makes the database: half a minute on a quiet machine, minutes on a busy one."""
+"""Startup timeout. The first start creates the database, which takes half a minute on an idle
+machine and minutes on a busy one.
+"""
 
 _SETUP: Final = "setup"
-"""The client by which this file makes realms; its secret stays in the server's folder."""
+"""The admin client that creates realms. Its secret is stored in the server's directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +52,13 @@ class Server:
 
     @property
     def authority(self) -> Authority:
-        """Who vouches for the server, and for the certificates of apps."""
+        """The certificate authority for the server and for the apps' client certificates."""
         return Authority(self.kept.folder / "authority")
 
     def ask(self, method: str, path: str, document: object = None) -> Any:
-        """Ask the server's administration, such as `GET /realms/NAME`. Returns what it says, None if there is no such thing."""
+        """Call the admin API, for example `GET /realms/NAME`. Return the parsed response, or None
+        if the resource does not exist.
+        """
         form = {
             "grant_type": "client_credentials",
             "client_id": _SETUP,
@@ -60,7 +66,7 @@ class Server:
         }
         token = self.call("POST", "/realms/master/protocol/openid-connect/token", form=form)
         if token is None:
-            raise Trouble("Keycloak has no realm master")
+            raise Trouble("Keycloak has no master realm")
         return self.call(method, f"/admin{path}", document, token=token["access_token"])
 
     def call(
@@ -71,7 +77,7 @@ class Server:
         form: dict[str, str] | None = None,
         token: str = "",
     ) -> Any:
-        """One request; None for a 404."""
+        """Send one HTTP request and return the parsed response, or None for a 404."""
         headers, body = {}, None
         if form is not None:
             headers["Content-Type"] = "application/x-www-form-urlencoded"
@@ -90,7 +96,7 @@ class Server:
                 answer = connection.getresponse()
                 said = answer.read()
             except OSError as error:
-                raise Trouble(f"Keycloak does not answer {method} {path}: {error}") from None
+                raise Trouble(f"Keycloak did not respond to {method} {path}: {error}") from None
         if answer.status == 404:
             return None
         if answer.status >= 300:
@@ -100,7 +106,9 @@ class Server:
 
 
 def start_server(kept: Kept, port: int = 0) -> Server:
-    """Start Keycloak unless it runs, and return once it answers. `port`: 0 is the one it had last time."""
+    """Start Keycloak if it is not running, and wait until it responds. A `port` of 0 reuses the
+    previous port.
+    """
     make_user(USER)
     programs = _programs()
     folder = kept.make(USER)
@@ -114,13 +122,15 @@ def start_server(kept: Kept, port: int = 0) -> Server:
         }
         kept.start("keycloak", _command(server), USER, names)
     wait_until(
-        lambda: _answers(server), f"Keycloak does not answer: see {folder}/keycloak.log", START_S
+        lambda: _answers(server), f"Keycloak is not responding; see {folder}/keycloak.log", START_S
     )
     return server
 
 
 def _prepare(server: Server, programs: Path) -> None:
-    """Its folder: its own data, the shared programs, and what was made at the first start."""
+    """Set up the server's directory: create its data directories, link the shared installation, and
+    generate its secrets on first start.
+    """
     folder, home = server.kept.folder, server.kept.folder / "home"
     for each in (home, home / "conf", home / "data"):
         each.mkdir(exist_ok=True)
@@ -139,7 +149,9 @@ def _prepare(server: Server, programs: Path) -> None:
 
 
 def _command(server: Server) -> list[str]:
-    """`kc.sh start` as a process of its own: the script would stay between it and our signals."""
+    """Return the Java command that `kc.sh start` would run. The script is bypassed so that signals
+    reach the server directly.
+    """
     folder = server.kept.folder
     return [
         *_java(folder / "home"), "start", "--optimized",
@@ -163,7 +175,9 @@ def _java(home: Path) -> list[str]:
 
 
 def _programs() -> Path:
-    """Keycloak's programs, built for an embedded database. All folders of servers share one copy."""
+    """Return the Keycloak installation, built for an embedded database. All server directories
+    share one copy.
+    """
     folder = kept_folder(None) / "packages"
     found = folder / f"keycloak-{VERSION}"
     if found.is_dir():
@@ -197,10 +211,10 @@ def _own(path: Path) -> None:
 
 
 def _answers(server: Server) -> bool:
-    """Whether it takes requests. `Trouble` if it has ended."""
+    """Return whether Keycloak accepts requests. Raise `Trouble` if it has exited."""
     if not server.kept.running():
         log = (server.kept.folder / "keycloak.log").read_text(errors="replace")
-        raise Trouble(f"Keycloak has ended: {log.strip()[-500:]}")
+        raise Trouble(f"Keycloak exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:
         probe.settimeout(1.0)
         if probe.connect_ex(("127.0.0.1", server.port)) != 0:

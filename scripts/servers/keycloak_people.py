@@ -1,8 +1,11 @@
-"""A person who signs in to the books' pages with Keycloak, without a browser: he follows links, fills in forms and keeps cookies.
+"""Signs a user in to the books service's web pages through Keycloak, without a browser.
 
-    name = sign_in("https://127.0.0.1:7690", sign_on(network)["bank-a"], [network / "books/keys/tls.crt"])
+It follows redirects, submits forms, keeps cookies and computes the second factor (TOTP, RFC 6238).
 
-Decided here: how his second factor counts (TOTP, RFC 6238).
+Example:
+    name = sign_in(
+        "https://127.0.0.1:7690", sign_on(network)["bank-a"], [network / "books/keys/tls.crt"]
+    )
 """
 
 import hmac
@@ -28,7 +31,7 @@ CALL_S: Final = 60.0
 
 
 def code(totp: str, at_s: float) -> str:
-    """The six digits that an authenticator app shows at this time, in seconds since 1970."""
+    """Return the six-digit TOTP code for the Unix time `at_s`."""
     secret = b32decode(totp + "=" * (-len(totp) % 8))
     digest = hmac.digest(secret, struct.pack(">Q", int(at_s) // STEP_S), "sha1")
     offset = digest[-1] & 15
@@ -37,13 +40,17 @@ def code(totp: str, at_s: float) -> str:
 
 
 def sign_in(pages: str, person: SignOn, believed: Sequence[Path] = ()) -> str:
-    """Sign a person in to the pages at this address, and return the name that his first page shows. `believed`: certificates of the pages'
-    server. `Trouble` says what the last page said."""
+    """Sign a user in to the web pages at the URL `pages`, and return the user name that the first
+    page shows.
+
+    `believed` lists the certificates to trust for that server. On failure, raises `Trouble` with
+    the text of the last page.
+    """
     browser = _Browser((person.authority, *believed))
     address = f"{pages.rstrip('/')}/sign-in/with/{quote(person.bank, safe='')}"
     page = browser.open(address)
     page = browser.send(page, username=person.person, password=person.password)
-    # A code is good once, so whoever signs in twice within half a minute takes the next one.
+    # A code can be used only once, so a second sign-in within 30 seconds needs the next code.
     for ahead_s in (0, STEP_S, -STEP_S):
         if "otp" in page.fields:
             page = browser.send(page, otp=code(person.totp, time.time() + ahead_s))
@@ -56,7 +63,7 @@ def sign_in(pages: str, person: SignOn, believed: Sequence[Path] = ()) -> str:
     name = re.search(r'<form class="who".*?<b title="([^"]*)"', page.html, re.DOTALL)
     if name is None:
         words = " ".join(unescape(re.sub(r"<[^>]+>", " ", page.html)).split())
-        raise Trouble(f"{person.person} of {person.bank} is not signed in: {words[-500:]}")
+        raise Trouble(f"could not sign in {person.person} of {person.bank}: {words[-500:]}")
     return unescape(name[1])
 
 
@@ -82,13 +89,15 @@ class _Browser:
         try:
             with self._opener.open(address, body, CALL_S) as answer:
                 return _Page(answer.url, answer.read().decode())
-        except urllib.error.HTTPError as error:  # a page, too, which says what is wrong
+        except urllib.error.HTTPError as error:  # the error page explains the failure
             return _Page(error.url or address, error.read().decode(errors="replace"))
         except OSError as error:
             raise Trouble(f"{address}: {error}") from None
 
     def send(self, page: _Page, **fields: str) -> _Page:
-        """Fill in the page's form, with its hidden fields."""
+        """Submit the page's form with `fields`. Return the page unchanged if it has no such
+        form.
+        """
         action = re.search(r'<form[^>]*\baction="([^"]+)"', page.html)
         if action is None or not set(fields) <= page.fields:
             return page

@@ -1,9 +1,12 @@
-"""A realm of Keycloak for each bank of a network, and the files by which nodes, books, apps and tests use it.
+"""Creates a Keycloak realm for each bank of a network, and the files that nodes, the books service,
+apps and tests need to use it.
 
-    found = sign_on(network)["bank-a"]      # a `SignOn`, once `add_network` has made it
+Each realm has one app with a client secret, one app with a client certificate, and one user with a
+second factor. Their secrets are generated here and stored in `DIR/sign-on`, readable only by the
+owner of DIR.
 
-Decided here: each bank's realm has one app with a secret, one with a certificate, and one person with a second factor. Their secrets are made
-here and lie in `DIR/sign-on`, readable by the owner of DIR alone.
+Example:
+    found = sign_on(network)["bank-a"]  # a `SignOn`, after `add_network` has run
 """
 
 import json
@@ -33,57 +36,68 @@ _ROLES: Final = ("submit", "read:own", "gateway", "compliance")
 
 @dataclass(frozen=True, slots=True)
 class SignOn:
-    """How an app and a person of one bank sign on."""
+    """The credentials of one bank's apps and user."""
 
     bank: str
     issuer: str
-    """The address of the bank's issuer, which is its tokens' `iss`."""
+    """The URL of the bank's identity provider, which is the `iss` claim of its tokens."""
     authority: Path
-    """Whose TLS certificates are believed there."""
+    """The CA certificate to trust for the identity provider."""
     issuers: Path
-    """What `issuers` names in node.toml and books.toml."""
+    """The file for the `issuers` setting in node.toml and books.toml."""
     app: Path
-    """For `--token-file`: the app's issuer, client and secret."""
+    """A file for `--token-file` with the app's identity provider, client id and secret."""
     client: str
     secret: Path
-    """The app's client id, and the file with its secret."""
+    """The file with the secret for the client id `client`."""
     bound_app: Path
-    """For `--token-file`: an app whose tokens are bound to its certificate."""
+    """A file for `--token-file` for an app whose tokens are bound to its certificate."""
     person: str
     password: str
     totp: str
-    """The secret of the person's second factor in Base32, as authenticator apps take it."""
+    """The user's TOTP secret in Base32, as authenticator apps expect it."""
 
     @property
     def folder(self) -> Path:
-        """Where this bank's secrets lie."""
+        """The directory that contains this bank's secrets."""
         return self.app.parent
 
 
 def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
-    """Have it running, with a realm for each bank of `network`. Returns what to put into node.toml and books.toml."""
+    """Start Keycloak with a realm for each bank of `network`. Return the settings to add to
+    node.toml and books.toml.
+    """
     server = start_server(kept, port)
-    end = f"End it: ./scripts/services stop keycloak --folder {kept.folder.parent}"
+    end = f"To stop it: ./scripts/services stop keycloak --folder {kept.folder.parent}"
     if network is None:
         return [
-            f"Keycloak runs at {server.url}. To have it sign for a network's banks, name the network's folder:",
+            (
+                f"Keycloak is running at {server.url}. To issue tokens for a network's banks, "
+                "specify the network's directory:"
+            ),
             "  ./scripts/services keycloak --network DIR",
             end,
         ]
     found = add_network(server, network)
     first = next(iter(found.values()))
     return [
-        f"Keycloak runs at {server.url}. For node.toml and books.toml, above the first line in brackets:",
+        (
+            f"Keycloak is running at {server.url}. Add to node.toml and books.toml, above the "
+            "first [section]:"
+        ),
         f"  issuers = {json.dumps(str(first.issuers))}",
-        f"An app of {first.bank} gets its tokens by itself:",
+        f"An app of {first.bank} can now fetch its tokens automatically:",
         f"  tallystick status --network {network} --token-file {first.app}",
-        f"{first.person} of {first.bank} signs in to the books' pages; password and second factor: {first.folder}/person.json",
+        (
+            f"User {first.person} of {first.bank} can sign in to the web pages with the password "
+            f"and second factor in {first.folder}/person.json"
+        ),
         end,
     ]
 
 
 def sign_on(network: Path) -> dict[str, SignOn]:
-    """Return what `add_network` made for the network in this folder, by the bank's name."""
+    """Return the credentials that `add_network` created for a network directory, by bank name."""
     folder = network.resolve() / FOLDER
     return {path.parent.name: _read(path.parent) for path in sorted(folder.glob("*/person.json"))}
 
@@ -91,8 +105,13 @@ def sign_on(network: Path) -> dict[str, SignOn]:
 def add_network(
     server: Server, network: Path, banks: Sequence[str] = (), pages: Sequence[str] = ()
 ) -> dict[str, SignOn]:
-    """Have a realm for each of these banks; none named: for all of the network. Those that are there stay as they are. `pages`: more
-    addresses of the books' pages, such as `https://localhost:8443`; those of network.json and of `./scripts/services nginx` are known."""
+    """Create a realm for each of `banks`, or for all banks of the network if none is given.
+    Existing realms are kept.
+
+    `pages` lists additional URLs of the books service's web pages, such as
+    `https://localhost:8443`. The URLs in network.json and those of `./scripts/services nginx` are
+    always included.
+    """
     file = NetworkFile.load(network)
     chain = str(chain_of(genesis_hash(file.genesis)))
     folder = network.resolve() / FOLDER
@@ -108,7 +127,7 @@ def add_network(
     for bank in wanted:
         _add_bank(server, folder / _plain(bank.name), bank, chain)
         _lead_back(server, realm_of(bank.name, chain), known)
-    # Also those of an earlier call: servers that run read this file again.
+    # Include the banks of earlier calls, because running servers reload this file.
     there = [
         each
         for each in file.genesis.participants
@@ -121,17 +140,19 @@ def add_network(
 
 
 def realm_of(bank: str, chain: str) -> str:
-    """The name of a bank's realm. Several networks may use one Keycloak."""
+    """Return the name of a bank's realm. It includes the chain id so that several networks can
+    share one Keycloak.
+    """
     return f"{_plain(bank)}-{chain}"
 
 
 def _plain(name: str) -> str:
-    """A participant's name as part of an address and of a path."""
+    """Return a participant's name in a form that is safe in URLs and paths."""
     return re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "bank"
 
 
 def _lead_back(server: Server, realm: str, pages: set[str]) -> None:
-    """Let the realm send people back to the pages at these addresses, beside those that it knows."""
+    """Add the URLs in `pages` to the realm's allowed redirect URIs."""
     (client,) = server.ask("GET", f"/realms/{quote(realm)}/clients?clientId=books")
     known = set(client["redirectUris"])
     wanted = known | {f"{each}/sign-in/back" for each in pages}
@@ -187,11 +208,14 @@ def _add_bank(server: Server, folder: Path, bank: ParticipantEntry, chain: str) 
         "password": password,
         "totp": b32encode(totp.encode()).decode().rstrip("="),
     }
-    _write(folder / "person.json", json.dumps(person, indent=1))  # the last: with it, all is there
+    # written last, to mark the setup as complete
+    _write(folder / "person.json", json.dumps(person, indent=1))
 
 
 def filled(value: Any, words: dict[str, Any]) -> Any:
-    """The document with each `${name}` replaced; a text that is nothing else becomes the value itself."""
+    """Replace each `${name}` in a JSON document. A string that consists of only a placeholder is
+    replaced by the value itself.
+    """
     if isinstance(value, dict):
         return {name: filled(each, words) for name, each in value.items()}
     if isinstance(value, list):
@@ -204,7 +228,7 @@ def filled(value: Any, words: dict[str, Any]) -> Any:
 
 
 def _entry(server: Server, bank: ParticipantEntry, chain: str) -> str:
-    """The bank's table in the list of issuers."""
+    """Return the bank's `[[issuer]]` table for issuers.toml."""
     folder = _plain(bank.name)
     return f"""\
 [[issuer]]
@@ -245,7 +269,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def _give(network: Path, folder: Path) -> None:
-    """Who owns the network's folder owns these files, too."""
+    """Give the files in `folder` to the owner of the network directory."""
     if os.getuid() == 0:
         owner = network.stat()
         for path in (folder, *folder.rglob("*")):

@@ -1,7 +1,8 @@
-"""Programs for the Java machine from Maven Central, each file held to the hash that stands beside its name in `maven.lock`.
+"""Downloads Java programs from Maven Central and verifies each file against its hash in
+`maven.lock`.
 
-`packages(folder, NAME, VERSION)` returns the folder that holds them. Maven itself, and Java, are Debian's. What is there already is not
-fetched again.
+`packages` returns the directory that contains them. Maven and Java come from Debian. Existing
+downloads are reused.
 """
 
 import hashlib
@@ -14,7 +15,7 @@ from localnet.network import Trouble
 from servers.keeping import install
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
-"""`HASH  FILE` a line, as `sha256sum` writes them."""
+"""The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""
 
 _PROJECT: Final = """\
 <project xmlns="http://maven.apache.org/POM/4.0.0">
@@ -32,7 +33,11 @@ _ALONE: Final = (
 
 
 def packages(folder: Path, group: str, artifact: str, version: str, archive: bool = False) -> Path:
-    """Return a folder below `folder` with the artifact and all that it needs; with `archive`, its zip file alone. Raises `Trouble`."""
+    """Download an artifact and its dependencies to a subdirectory of `folder`, and return that
+    directory.
+
+    With `archive`, download only the artifact's zip file. Raises `Trouble` on failure.
+    """
     found = folder / f"{artifact}-{version}"
     if found.is_dir():
         return found
@@ -65,7 +70,7 @@ def packages(folder: Path, group: str, artifact: str, version: str, archive: boo
 
 
 def _check(folder: Path) -> None:
-    """Raise `Trouble` if a file is not the one that the lock file names."""
+    """Raise `Trouble` if a file's hash does not match the lock file."""
     named: dict[str, str] = {}
     for line in LOCK.read_text().splitlines():
         digest, name = line.split()
@@ -74,4 +79,4 @@ def _check(folder: Path) -> None:
         with path.open("rb") as file:
             found = hashlib.file_digest(file, "sha256").hexdigest()
         if named.get(path.name) != found:
-            raise Trouble(f"{path.name} has the SHA-256 {found}, which {LOCK.name} does not name")
+            raise Trouble(f"{path.name} has SHA-256 {found}, which does not match {LOCK.name}")

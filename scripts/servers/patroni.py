@@ -1,8 +1,9 @@
-"""PostgreSQL for the books that outlives any one of its machines: three servers under Patroni, which finds out from etcd who is the primary.
+"""Runs highly available PostgreSQL for the books service: three servers under Patroni, with etcd
+for leader election.
 
-Each server with its Patroni stands for a machine: `crash` ends all of its processes at once, as a power cut does. Decided here: what
-Patroni and etcd are told, who may change something by them, how the three are started and found again. Not here: the database and
-its users (`servers.postgres`).
+Each server and its Patroni simulate one machine, and `crash` kills all of a machine's processes,
+like a power failure. This module configures Patroni and etcd, restricts access to them, and starts
+and locates the servers. The database and its users are defined in `servers.postgres`.
 """
 
 import json
@@ -28,34 +29,36 @@ from servers.postgres import USER, Cluster
 MACHINES: Final = ("machine1", "machine2", "machine3")
 PORT: Final = 7720
 PORTS: Final = 8
-"""From `PORT` on: PostgreSQL's three, those of the three Patronis, and etcd's two."""
+"""The number of ports from `PORT`: three for PostgreSQL, three for Patroni and two for etcd."""
 STORE: Final = "etcd"
 START_S: Final = 120.0
-"""Three servers, two of them copied from the first."""
+"""Startup timeout for the three servers, two of which are copied from the first."""
 STOP_S: Final = 10.0
-"""For Patroni to end in order."""
+"""How long Patroni may take to shut down cleanly."""
 PACKAGES: Final = {
     "postgresql": "/usr/lib/postgresql",
     "patroni": "/usr/bin/patroni",
     "etcd-server": "/usr/bin/etcd",
     "etcd-client": "/usr/bin/etcdctl",
 }
-"""Debian's packages, and a file of each."""
+"""The required Debian packages, each with a file that shows whether it is installed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trio:
-    """The three servers in their folder."""
+    """A cluster of three PostgreSQL servers under Patroni."""
 
     kept: Kept
     port: int
-    """The first server's."""
+    """The port of the first server."""
 
     def servers(self) -> tuple[Cluster, ...]:
         return tuple(Cluster(self.kept, name, self.port + at) for at, name in enumerate(MACHINES))
 
     def url(self, user: str, session: str) -> str:
-        """For any client that reads PostgreSQL's URLs. `session`: what kind of server it wants, as `read-write` or `prefer-standby`."""
+        """Return a PostgreSQL connection URL for all three servers. `session` is the
+        `target_session_attrs` value, such as `read-write` or `prefer-standby`.
+        """
         hosts = ",".join(f"127.0.0.1:{server.port}" for server in self.servers())
         passwords = self.kept.folder / "pgpass"
         return (
@@ -63,7 +66,9 @@ class Trio:
         )
 
     def roles(self) -> dict[str, str]:
-        """Machine → `primary`, `confirms` (the replica that has what people add before they are told so) or `replica`, as each says itself."""
+        """Return the role that each running machine reports: `primary`, `confirms` (the synchronous
+        standby) or `replica`.
+        """
         found = {}
         for at, name in enumerate(MACHINES):
             url = f"http://127.0.0.1:{self.port + 3 + at}/patroni"
@@ -75,21 +80,26 @@ class Trio:
         return found
 
     def primary(self) -> str:
-        """The machine that is primary; empty: none is."""
+        """Return the name of the primary machine, or an empty string if there is none."""
         return next((name for name, role in self.roles().items() if role == "primary"), "")
 
     def whole(self) -> bool:
-        """Whether all three are up, and one replica confirms what people add."""
+        """Return whether all three servers are running and one of them is a synchronous standby."""
         return sorted(self.roles().values()) == ["confirms", "primary", "replica"]
 
 
 def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
-    """Have all three running. Returns what to put into books.toml, and how an analyst connects. `port`: the first of eight; 0: as last time."""
+    """Start all three servers. Return the settings for books.toml and connection instructions for
+    analysts.
+
+    `port` is the first of eight ports; 0 reuses the previous ones.
+    """
     if missing := [name for name, file in PACKAGES.items() if not Path(file).exists()]:
         install(*missing)
     if (kept.folder / "primary").exists():
         raise Trouble(
-            f"{kept.folder} holds a PostgreSQL without fail-over; --anew makes this one, without its data"
+            f"{kept.folder} contains a PostgreSQL setup without failover; use --anew to "
+            "replace it, which deletes its data"
         )
     folder = kept.make(USER)
     port = kept.settle_port(port, PORT, PORTS, lasting=True)
@@ -101,30 +111,39 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
             place = Place(name, folder, postgres.programs(), port + at, port + 3 + at, port + 6)
             file = _write(folder / f"{name}.json", json.dumps(settings_of(place, secret), indent=1))
             kept.start(name, [PACKAGES["patroni"], str(file)], USER)
-    wait_until(trio.primary, f"no PostgreSQL is primary: see {folder}/machine1.log", START_S)
+    wait_until(
+        trio.primary, f"no PostgreSQL server became primary; see {folder}/machine1.log", START_S
+    )
     passwords = folder / "pgpass"
     if not passwords.exists():
         primary = next(each for each in trio.servers() if each.name == trio.primary())
         postgres.make_users(primary, passwords)
-    wait_until(trio.whole, f"not all three run: see {folder}/machine*.log", START_S)
+    wait_until(
+        trio.whole,
+        f"not all three PostgreSQL servers are running; see {folder}/machine*.log",
+        START_S,
+    )
     command = f"./scripts/services{{}} postgres{{}} --folder {kept.folder.parent}"
     return [
-        f"Three PostgreSQL run under Patroni; {trio.primary()} is the primary. For books.toml:",
+        (
+            f"Three PostgreSQL servers are running under Patroni, with {trio.primary()} as the "
+            "primary. Add to books.toml:"
+        ),
         f'  database = "{trio.url("tallystick", "read-write")}"',
         f'  replica = "{trio.url("tallystick", "prefer-standby")}"',
-        "An analyst, who may only read:",
+        "To connect as a read-only analyst:",
         f'  psql "{trio.url("analyst", "prefer-standby")}"',
-        "Who is what:",
+        "To show each server's role:",
         f"  patronictl -c {folder}/machine1.json list",
-        "Kill the primary, as a power cut does, and start it again:",
+        "To simulate a power failure on the primary and then restart it:",
         f"  {command.format('', ' --crash primary')}",
         f"  {command.format('', ' --ha')}",
-        f"End all: {command.format(' stop', '')}",
+        f"To stop all servers: {command.format(' stop', '')}",
     ]
 
 
 def _start_store(trio: Trio, secret: Secrets) -> None:
-    """Have etcd running, where nobody reads or writes without a password."""
+    """Start etcd and require a password for all reads and writes."""
     kept, own = trio.kept, f"http://127.0.0.1:{trio.port + 6}"
     others = f"http://127.0.0.1:{trio.port + 7}"
     if STORE not in dict(kept.processes()):
@@ -146,7 +165,7 @@ def _start_store(trio: Trio, secret: Secrets) -> None:
             return bool(answer.status == 200)
         return False
 
-    wait_until(answers, f"etcd does not answer: see {kept.folder}/{STORE}.log")
+    wait_until(answers, f"etcd is not responding; see {kept.folder}/{STORE}.log")
     closed = kept.folder / "etcd-closed"
     if closed.exists():
         return
@@ -162,7 +181,7 @@ def _start_store(trio: Trio, secret: Secrets) -> None:
 
 
 def _control(address: str, *words: str, said: str = "") -> str:
-    """`etcdctl` on this etcd; what it printed, or `Trouble`."""
+    """Run `etcdctl` against `address` and return its output. Raise `Trouble` if it fails."""
     run = subprocess.run(
         [PACKAGES["etcd-client"], "--endpoints", address, *words],
         input=said,
@@ -177,7 +196,7 @@ def _control(address: str, *words: str, said: str = "") -> str:
 
 
 def _secrets(file: Path) -> Secrets:
-    """New passwords, or those of last time."""
+    """Load the passwords from `file`, generating them on first use."""
     if file.exists():
         return Secrets(**json.loads(file.read_text()))
     made = Secrets(*(secrets.token_hex(16) for _ in fields(Secrets)))
@@ -186,7 +205,7 @@ def _secrets(file: Path) -> Secrets:
 
 
 def _write(file: Path, content: str) -> Path:
-    """A file that only the servers' user may read."""
+    """Write a file that only the servers' user can read."""
     file.touch(0o600)
     file.write_text(content)
     if os.getuid() == 0:
@@ -195,28 +214,32 @@ def _write(file: Path, content: str) -> Path:
 
 
 def crash(which: str, kept: Kept, _port: int = 0, _network: Path | None = None) -> list[str]:
-    """End every process of one machine at once: `primary`, `replica`, or the store `etcd`. Returns what to say about it."""
+    """Kill every process of one machine (`primary`, `replica` or `etcd`), and return the lines to
+    print.
+    """
     trio = Trio(kept, kept.settle_port(0, PORT, PORTS, lasting=True))
     roles = trio.roles()
     wanted = [name for name, role in roles.items() if (role == "primary") == (which == "primary")]
     name = STORE if which == STORE else next(iter(wanted), "")
     running = dict(kept.processes())
     if name not in running:
-        raise Trouble(f"no {which} runs: start it with ./scripts/services postgres --ha")
-    # Patroni first, which would start its PostgreSQL again.
+        raise Trouble(f"no {which} is running; start it with ./scripts/services postgres --ha")
+    # Kill Patroni first, or it would restart PostgreSQL.
     for pid in (running[name], *_family(kept.folder / name)):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    return [f"{name} ({which}) is killed. Start it again: ./scripts/services postgres --ha"]
+    return [f"Killed {name} ({which}). To restart it: ./scripts/services postgres --ha"]
 
 
 def stop(kept: Kept) -> bool:
-    """End all of it, the three at once, and a PostgreSQL whose Patroni was killed. False if nothing ran."""
+    """Stop all three machines in parallel, etcd, and any PostgreSQL whose Patroni was killed.
+    Return False if nothing was running.
+    """
     running = dict(kept.processes())
     patronis = [pid for name, pid in running.items() if name in MACHINES]
     for pid in patronis:
         os.kill(pid, signal.SIGTERM)
-    with suppress(Trouble):  # without etcd a Patroni takes minutes
+    with suppress(Trouble):  # without etcd, Patroni takes minutes to stop
         patience_s = STOP_S if STORE in running else 0
         wait_until(lambda: all(_ended(kept, each) for each in MACHINES), "", patience_s)
     for name in (left := [name for name in MACHINES if not _ended(kept, name)]):
@@ -224,7 +247,7 @@ def stop(kept: Kept) -> bool:
             os.kill(own, signal.SIGKILL)
         for pid in _family(kept.folder / name)[:1]:
             os.kill(pid, signal.SIGINT)
-        wait_until(partial(_ended, kept, name), f"{name} does not end")
+        wait_until(partial(_ended, kept, name), f"{name} did not exit")
     return kept.stop() or bool(patronis or left)
 
 
@@ -233,14 +256,16 @@ def _ended(kept: Kept, name: str) -> bool:
 
 
 def _family(data: Path) -> list[int]:
-    """The processes of the PostgreSQL with this data, its first one first; none if it does not run."""
+    """Return the process ids of the PostgreSQL server that uses `data`, postmaster first, or an
+    empty list if it is not running.
+    """
     try:
         first = int((data / "postmaster.pid").read_text().split("\n", 1)[0])
         command = Path(f"/proc/{first}/cmdline").read_bytes()
     except (OSError, ValueError):
         return []
     if os.fsencode(data) not in command.split(b"\0"):
-        return []  # the number is another's by now
+        return []  # the process id has been reused
     return [first, *_children(first)]
 
 

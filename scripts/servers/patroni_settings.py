@@ -1,6 +1,7 @@
-"""What each Patroni is told: how long a silent primary stays primary, who confirms what people add, and who may enter.
+"""Generates the Patroni configuration: failover timeouts, synchronous replication and access
+control.
 
-Pure: a file's content from ports and passwords. Not here: how the servers run (`servers.patroni`).
+The configuration is a pure function of ports and passwords. `servers.patroni` runs the servers.
 """
 
 from dataclasses import dataclass
@@ -8,23 +9,25 @@ from pathlib import Path
 from typing import Any, Final
 
 TTL_S: Final = 15
-"""A primary that is not heard of for so long has lost its place. At least `LOOP_S` + 2 · `RETRY_S`, or one gives up that could still speak."""
+"""A primary that is silent for this long loses its role. Must be at least `LOOP_S` + 2 · `RETRY_S`,
+or a healthy primary could step down.
+"""
 LOOP_S: Final = 3
 RETRY_S: Final = 5
 SCOPE: Final = "books"
 SPACE: Final = "/tallystick/"
-"""Where everything of Patroni's lies in etcd."""
+"""The etcd key prefix for Patroni's data."""
 
 _SHARED: Final[dict[str, Any]] = {
     "ttl": TTL_S,
     "loop_wait": LOOP_S,
     "retry_timeout": RETRY_S,
     "maximum_lag_on_failover": 16 * 1024 * 1024,
-    # Whoever waits for a standby waits for the next primary. With no standby left the last server goes on alone, and no other takes its
-    # place before it has all that was confirmed.
+    # The synchronous standby is the next primary. If no standby is left, the last server continues
+    # alone, and no other server replaces it before it has every confirmed write.
     "synchronous_mode": True,
     "synchronous_mode_strict": False,
-    # Without etcd, a primary that hears all other Patronis stays primary.
+    # If etcd is down, the primary keeps its role while it can reach every other Patroni.
     "failsafe_mode": True,
     "postgresql": {
         "use_pg_rewind": True,
@@ -36,12 +39,12 @@ _SHARED: Final[dict[str, Any]] = {
             "hot_standby": "on",
             "hot_standby_feedback": "on",
             "max_connections": 100,
-            # A replica looks for the new primary each second, not every five.
+            # Replicas look for the new primary every second instead of every five.
             "wal_retrieve_retry_interval": "1s",
         },
     },
 }
-"""What holds for all machines; Patroni keeps it in etcd from the first start on."""
+"""The cluster-wide settings, which Patroni stores in etcd at the first start."""
 
 _ACCESS: Final = [
     "local all         postgres                peer",
@@ -52,34 +55,36 @@ _ACCESS: Final = [
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
-    """Passwords that only the servers themselves use."""
+    """Passwords used only between the servers."""
 
     root: str
-    """Of etcd's administrator."""
+    """The password of the etcd administrator."""
     store: str
-    """By which Patroni writes into etcd."""
+    """Patroni's password for etcd."""
     interface: str
-    """For what changes something through Patroni's own interface."""
+    """The password for write operations on Patroni's REST API."""
     replicator: str
     rewinder: str
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where one machine's servers lie and listen."""
+    """The directories and ports of one machine's servers."""
 
     name: str
     folder: Path
-    """All machines' folder; each has its data in one of its name."""
+    """The directory shared by all machines. Each stores its data in a subdirectory named after
+    it.
+    """
     programs: Path
-    """PostgreSQL's."""
+    """The directory of the PostgreSQL binaries."""
     port: int
     interface_port: int
     store_port: int
 
 
 def settings_of(place: Place, secrets: Secrets) -> dict[str, Any]:
-    """The content of Patroni's configuration file."""
+    """Return the contents of one machine's Patroni configuration file."""
     own, interface = f"127.0.0.1:{place.port}", f"127.0.0.1:{place.interface_port}"
     return {
         "scope": SCOPE,
@@ -120,7 +125,8 @@ def settings_of(place: Place, secrets: Secrets) -> dict[str, Any]:
                 "rewind": {"username": "rewinder", "password": secrets.rewinder},
             },
             "basebackup": [{"checkpoint": "fast"}],
-            # A primary that comes back with more than the new one has is set back, or else copied anew.
+            # A former primary that is ahead of the new one is rewound or, failing that, copied
+            # again.
             "remove_data_directory_on_rewind_failure": True,
             "remove_data_directory_on_diverged_timelines": True,
         },

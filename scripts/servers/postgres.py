@@ -1,7 +1,8 @@
-"""PostgreSQL for the books: a primary, and a replica that streams from it, both on loopback.
+"""Runs PostgreSQL on loopback for the books service, with a primary and a streaming replica.
 
-Decided here: one database `books` and two users: `tallystick`, who owns it, and `analyst`, who only reads. Over TCP both have
-passwords, which lie in a file that clients name in their URL.
+It creates the database `books` with two users: the owner `tallystick` and the read-only `analyst`.
+Both need a password over TCP. The passwords are stored in a file that clients reference in their
+connection URL.
 """
 
 import secrets
@@ -14,7 +15,7 @@ from localnet.network import Trouble, wait_until
 from servers.keeping import Kept, as_user, install
 
 PORT = 7695
-"""The primary's; the replica has the next one."""
+"""The default port of the primary. The replica uses the next port."""
 USER = "postgres"
 
 _SETTINGS = """
@@ -34,7 +35,7 @@ host  all         all      127.0.0.1/32 scram-sha-256
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """One server: its folder below the kept one, and its port."""
+    """One PostgreSQL server, identified by its data subdirectory and port."""
 
     kept: Kept
     name: str
@@ -45,7 +46,9 @@ class Cluster:
         return self.kept.folder / self.name
 
     def run(self, program: str, *words: str, said: str = "") -> str:
-        """One of PostgreSQL's programs as its user; what it printed, or `Trouble`."""
+        """Run a PostgreSQL program as the server's user and return its output. Raise `Trouble` if
+        it fails.
+        """
         run = subprocess.run(
             [str(programs() / program), *words],
             input=said,
@@ -66,14 +69,16 @@ class Cluster:
         )  # fmt: skip
 
     def start(self) -> None:
-        """Start it unless it runs, and wait until it answers."""
+        """Start the server if it is not running, and wait until it responds."""
         wait_until(
             self._begun_and_answers,
-            f"PostgreSQL does not answer: see {self.kept.folder}/{self.name}.log",
+            f"PostgreSQL is not responding; see {self.kept.folder}/{self.name}.log",
         )
 
     def _begun_and_answers(self) -> bool:
-        """A server refuses to start, and ends, while processes of one that was killed are still there; then it is started again."""
+        """Start the server if necessary, and return whether it responds. Several attempts may be
+        needed, because PostgreSQL exits at startup while processes of a killed server remain.
+        """
         if self.name not in dict(self.kept.processes()):
             server = str(programs() / "postgres")
             self.kept.start(self.name, [server, "-D", str(self.data), "-p", str(self.port)], USER)
@@ -87,12 +92,17 @@ class Cluster:
 
 
 def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
-    """Have both running. Returns what to put into books.toml, and how an analyst connects. `port`: the primary's; 0: as last time."""
+    """Start the primary and the replica. Return the settings for books.toml and connection
+    instructions for analysts.
+
+    `port` is the primary's port; 0 reuses the previous one.
+    """
     if _installed() is None:
         install("postgresql")
     if (kept.folder / "machine1").exists():
         raise Trouble(
-            f"{kept.folder} holds three servers with fail-over: add --ha, or --anew for others, without their data"
+            f"{kept.folder} contains a three-server setup with failover; add --ha to start it, "
+            "or --anew to replace it and delete its data"
         )
     folder = kept.make(USER)
     port = kept.settle_port(port, PORT, 2, lasting=True)
@@ -111,17 +121,17 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     replica.start()
     url = "postgresql://{user}@127.0.0.1:{port}/books?passfile=" + str(passwords)
     return [
-        "PostgreSQL runs. For books.toml:",
+        "PostgreSQL is running. Add to books.toml:",
         f'  database = "{url.format(user="tallystick", port=port)}"',
         f'  replica = "{url.format(user="tallystick", port=port + 1)}"',
-        "An analyst, who may only read:",
+        "To connect as a read-only analyst:",
         f"  PGPASSFILE={passwords} psql -h 127.0.0.1 -p {port + 1} -U analyst books",
-        f"End it: ./scripts/services stop postgres --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop postgres --folder {kept.folder.parent}",
     ]
 
 
 def _found(primary: Cluster, passwords: Path) -> None:
-    """A new cluster with the database and its users."""
+    """Initialize a new cluster with the database and its users."""
     primary.run("initdb", "-D", str(primary.data), "--encoding=UTF8", "--locale=C.UTF-8")
     with (primary.data / "postgresql.conf").open("a") as file:
         file.write(_SETTINGS.format(folder=primary.kept.folder))
@@ -131,7 +141,9 @@ def _found(primary: Cluster, passwords: Path) -> None:
 
 
 def make_users(primary: Cluster, passwords: Path) -> None:
-    """The database of the books, who owns it, and who reads it. The passwords' file is written last: with it, all is there."""
+    """Create the `books` database, its owner and its read-only user. The password file is written
+    last, to mark the setup as complete.
+    """
     owner, analyst = secrets.token_hex(16), secrets.token_hex(16)
     primary.sql(
         f"create role tallystick login password '{owner}'; create role analyst login password '{analyst}';"
@@ -142,7 +154,9 @@ def make_users(primary: Cluster, passwords: Path) -> None:
 
 
 def _installed() -> Path | None:
-    """The folder of the newest PostgreSQL here; Debian keeps its servers off the PATH."""
+    """Return the binary directory of the newest installed PostgreSQL, or None. Debian does not put
+    the server on the PATH.
+    """
     found = sorted(
         Path("/usr/lib/postgresql").glob("*/bin/postgres"), key=lambda path: int(path.parts[4])
     )
@@ -153,7 +167,9 @@ def _installed() -> Path | None:
 
 
 def programs() -> Path:
-    """The folder of PostgreSQL's own programs, or `Trouble`."""
+    """Return the directory of the PostgreSQL binaries. Raise `Trouble` if PostgreSQL is not
+    installed.
+    """
     folder = _installed()
     if folder is None:
         raise Trouble("PostgreSQL is not installed")

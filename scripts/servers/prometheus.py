@@ -1,7 +1,8 @@
-"""Prometheus and Alertmanager beside a network: the first scrapes its nodes and books, the second groups alarms and tells people.
+"""Runs Prometheus and Alertmanager for a network. Prometheus scrapes the nodes and the books
+service, and Alertmanager groups the alerts and sends notifications.
 
-Decided here: both run with the files of `tallystick network alarms`, but for their times, which are divided by `HASTE`, so that an alarm is
-there within seconds. Both listen on loopback alone and look for no other of their kind.
+Both use the files from `tallystick network alarms`, with all durations divided by `HASTE` so that
+alerts fire within seconds. Both listen only on loopback, with clustering disabled.
 """
 
 import http.client
@@ -20,58 +21,74 @@ from tallystick.network.wire.faults import OperationalError
 from tallystick.node.alarms.writing import Wishes, token_beside, write_alarms
 
 PORT: Final = 9090
-"""Prometheus's; Alertmanager has the next one."""
+"""The default port of Prometheus. Alertmanager uses the next port."""
 HASTE: Final = 15
-"""Looks every second, and an alarm within a fifteenth of its usual time."""
+"""The factor by which durations are shortened: Prometheus scrapes every second, and alerts fire 15
+times sooner.
+"""
 USER: Final = "prometheus"
-"""Made by Debian's packages, for both."""
+"""The user for both servers, created by the Debian packages."""
 PROGRAMS: Final = {"prometheus": "prometheus", "alertmanager": "prometheus-alertmanager"}
-"""Name of the process → Debian's name of the program and of its package."""
+"""Maps each process name to the name of its Debian program and package."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """Both servers, running."""
+    """A running Prometheus and Alertmanager."""
 
     kept: Kept
     port: int
 
     def alarms(self) -> list[dict[str, Any]]:
-        """What Alertmanager has now: each with `labels`, `annotations`, and `status`, whose `state` is `suppressed` if it is held back."""
+        """Return Alertmanager's current alerts. Each has `labels`, `annotations` and `status`,
+        whose `state` is `suppressed` if the alert is muted.
+        """
         return list(_ask(self.port + 1, "/api/v2/alerts"))
 
     def wait_alarm(self, name: str, seconds: float = 60.0, **labels: str) -> dict[str, Any]:
-        """The alarm of this name and these labels, once Alertmanager has it. `Trouble` if it does not come in time."""
+        """Wait until Alertmanager has an alert with this name and these labels, and return it.
+        Raise `Trouble` on timeout.
+        """
         wanted = {"alertname": name, **labels}
 
         def found() -> list[dict[str, Any]]:
             return [each for each in self.alarms() if wanted.items() <= each["labels"].items()]
 
-        wait_until(found, f"the alarm {name} does not come", seconds)
+        wait_until(found, f"the alert {name} did not fire", seconds)
         return found()[0]
 
     def value(self, expression: str) -> list[dict[str, Any]]:
-        """What Prometheus answers to PromQL: a list of {metric, value}."""
+        """Run a PromQL query and return a list of {metric, value} results."""
         from urllib.parse import quote
 
         return list(_ask(self.port, f"/api/v1/query?query={quote(expression)}")["data"]["result"])
 
 
 def start(kept: Kept, port: int = 0, network: Path | None = None, webhook: str = "") -> list[str]:
-    """Have both running for the network in a folder. `port`: Prometheus's; 0: as last time. `webhook`: where alarms are posted. Returns how
-    to look at them."""
+    """Start Prometheus and Alertmanager for a network, and return usage instructions.
+
+    `port` is Prometheus's port; 0 reuses the previous one. Alerts are posted to `webhook`.
+    """
     pair = start_pair(kept, port, network, webhook)
     return [
-        f"Prometheus runs at http://127.0.0.1:{pair.port}/targets and http://127.0.0.1:{pair.port}/alerts",
-        f"Alertmanager has the alarms: curl http://127.0.0.1:{pair.port + 1}/api/v2/alerts",
+        (
+            f"Prometheus is running at http://127.0.0.1:{pair.port}/targets and "
+            f"http://127.0.0.1:{pair.port}/alerts"
+        ),
+        f"To list the alerts: curl http://127.0.0.1:{pair.port + 1}/api/v2/alerts",
         f"  or: amtool alert --alertmanager.url=http://127.0.0.1:{pair.port + 1}",
-        f"All times are a {HASTE}th of those that `tallystick network alarms` writes, so that you see an alarm soon.",
-        f"End them: ./scripts/services stop prometheus --folder {kept.folder.parent}",
+        (
+            f"Alerts fire {HASTE} times sooner than with the settings from `tallystick network "
+            "alarms`, so that you can try them quickly."
+        ),
+        f"To stop both: ./scripts/services stop prometheus --folder {kept.folder.parent}",
     ]
 
 
 def start_pair(kept: Kept, port: int, network: Path | None, webhook: str = "") -> Pair:
-    """Have both running, with the files of this network, or of the one that they watched last."""
+    """Start or reload both servers for `network`, or for the previously monitored network if it is
+    None.
+    """
     missing = [package for package in PROGRAMS.values() if shutil.which(package) is None]
     if missing:
         install(*missing)
@@ -80,20 +97,20 @@ def start_pair(kept: Kept, port: int, network: Path | None, webhook: str = "") -
     if network is not None:
         _write(pair, network, webhook)
     elif not (folder / "prometheus.yml").exists():
-        raise Trouble("name the network to watch: --network DIR")
+        raise Trouble("specify the network to monitor with --network DIR")
     running = dict(kept.processes())
     for name, command in _commands(pair).items():
         if name in running:
-            os.kill(running[name], signal.SIGHUP)  # it reads its files again
+            os.kill(running[name], signal.SIGHUP)  # reload the configuration
         else:
             kept.start(name, command, USER)
     for each, name in enumerate(PROGRAMS):
-        wait_until(_answers(pair.port + each), f"{name} does not answer: see {folder}/{name}.log")
+        wait_until(_answers(pair.port + each), f"{name} is not responding; see {folder}/{name}.log")
     return pair
 
 
 def _write(pair: Pair, network: Path, webhook: str) -> None:
-    """The files for this network, owned by the servers' user."""
+    """Write the configuration files for a network, owned by the servers' user."""
     folder = pair.kept.folder
     (folder / "alertmanager.yml").unlink(missing_ok=True)
     wishes = Wishes(
@@ -119,7 +136,7 @@ def _commands(pair: Pair) -> dict[str, list[str]]:
             f"--config.file={folder}/prometheus.yml",
             f"--storage.tsdb.path={folder}/samples",
             f"--web.listen-address=127.0.0.1:{pair.port}",
-            f"--web.external-url=http://127.0.0.1:{pair.port}/",  # else links name this machine
+            f"--web.external-url=http://127.0.0.1:{pair.port}/",  # or links would use the host name
         ],
         "alertmanager": [
             "prometheus-alertmanager",
@@ -133,7 +150,7 @@ def _commands(pair: Pair) -> dict[str, list[str]]:
 
 
 def _answers(port: int) -> Callable[[], bool]:
-    """Whether a server there is ready."""
+    """Return a function that checks whether the server on `port` is ready."""
 
     def ready() -> bool:
         try:
@@ -147,7 +164,7 @@ def _answers(port: int) -> Callable[[], bool]:
 def _ask(port: int, path: str) -> Any:
     status, body = _get(port, path)
     if status != 200:
-        raise Trouble(f"port {port} answered {status} to {path}: {body[:300]!r}")
+        raise Trouble(f"port {port} returned HTTP {status} for {path}: {body[:300]!r}")
     return json.loads(body)
 
 

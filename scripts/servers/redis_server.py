@@ -1,7 +1,8 @@
-"""Redis for the books' cache and the shared limits, on loopback: one port in clear, one under TLS.
+"""Runs Redis on loopback for the books service's cache and for shared rate limits, with one
+plaintext port and one TLS port.
 
-Decided here: a password, which lies in a file that clients name in their URL; a bound of memory, beyond which what was used least
-leaves; nothing on the disk, since all of it can be read again.
+The password is stored in a file that clients reference in their URL. Memory is limited, with LRU
+eviction. Nothing is persisted, because all data can be recomputed.
 """
 
 import secrets
@@ -15,7 +16,7 @@ from servers.keeping import Kept, as_user, install
 from tallystick.network.transport.tls import make_identity
 
 PORT = 7697
-"""In clear; the next one is under TLS."""
+"""The default plaintext port. The next port uses TLS."""
 USER = "redis"
 MEMORY_MB = 64
 
@@ -39,14 +40,14 @@ dir {folder}
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One Redis, in its folder."""
+    """A Redis server and its directory."""
 
     kept: Kept
     port: int
 
     @property
     def url(self) -> str:
-        """For `cache` in books.toml and `limits_store` in node.toml and books.toml."""
+        """The URL for `cache` in books.toml, and for `limits_store` in node.toml and books.toml."""
         return f"redis://127.0.0.1:{self.port}/0?password_file={self.kept.folder}/password"
 
     @property
@@ -57,7 +58,7 @@ class Server:
         )
 
     def command(self, *words: str) -> str:
-        """Return what Redis answers to a command, or raise `Trouble`."""
+        """Run a Redis command and return the reply. Raise `Trouble` if it fails."""
         run = subprocess.run(
             [_program("redis-cli"), "-p", str(self.port), "--no-auth-warning", "-e", *words],
             capture_output=True,
@@ -66,17 +67,17 @@ class Server:
             env={"REDISCLI_AUTH": (self.kept.folder / "password").read_text()},
         )
         if run.returncode:
-            raise Trouble(f"Redis said: {(run.stderr or run.stdout).strip()[-300:]}")
+            raise Trouble(f"Redis command failed: {(run.stderr or run.stdout).strip()[-300:]}")
         return run.stdout.strip()
 
     def start(self) -> None:
-        """Start it unless it runs, and return when it answers."""
+        """Start Redis if it is not running, and wait until it responds."""
         if not self.kept.running():
             self.kept.start(
                 "redis", [_program("redis-server"), str(self.kept.folder / "redis.conf")], USER
             )
         log = self.kept.folder / "redis.log"
-        wait_until(self._answers, f"Redis does not answer: see {log}")
+        wait_until(self._answers, f"Redis is not responding; see {log}")
 
     def _answers(self) -> bool:
         try:
@@ -86,21 +87,25 @@ class Server:
 
 
 def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
-    """Have it running. Returns what to put into books.toml and node.toml. `port` 0: as last time."""
+    """Start Redis and return the settings for books.toml and node.toml. A `port` of 0 reuses the
+    previous port.
+    """
     server = server_in(kept, port)
     return [
-        "Redis runs. For books.toml:",
+        "Redis is running. Add to books.toml:",
         f'  cache = "{server.url}"',
-        "For books.toml, and for the node.toml of a bank with several nodes:",
+        "Add to books.toml, and to node.toml if the bank runs several nodes:",
         f'  limits_store = "{server.url}"',
-        "The same under TLS:",
+        "To use TLS instead:",
         f"  {server.tls_url}",
-        f"End it: ./scripts/services stop redis --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop redis --folder {kept.folder.parent}",
     ]
 
 
 def server_in(kept: Kept, port: int = 0) -> Server:
-    """Return the server of this folder, running. It is installed and set up first if need be."""
+    """Start and return the Redis server in a directory, installing and configuring it first if
+    necessary.
+    """
     if shutil.which("redis-server") is None:
         install("redis-server")
     kept.make(USER)
@@ -112,7 +117,7 @@ def server_in(kept: Kept, port: int = 0) -> Server:
 
 
 def _set_up(server: Server) -> None:
-    """Write its settings; password and certificate stay from an earlier start."""
+    """Write redis.conf, keeping the password and certificate from an earlier start."""
     folder = server.kept.folder
     password = folder / "password"
     if not password.exists():
@@ -132,7 +137,7 @@ def _set_up(server: Server) -> None:
 
 
 def _write(path: Path, text: str) -> None:
-    """Write a file that only its owner reads, and give it to the server's user."""
+    """Write a file that only the server's user can read."""
     path.touch(0o600)
     path.write_text(text)
     _give(path)

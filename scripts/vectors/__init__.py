@@ -1,1 +1,3 @@
-"""What the published vectors are made of: `scripts/formats.py` and `scripts/receipt_vectors.py` write them."""
+"""Example data for the published test vectors, which `scripts/formats.py` and
+`scripts/receipt_vectors.py` write.
+"""

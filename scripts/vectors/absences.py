@@ -1,7 +1,10 @@
-"""The published vectors of absences: a window with neighbours on both sides, its edges, an empty one, and what is refused.
+"""Test vectors for non-inclusion proofs (`Absence`): between two entries, at the edges of a window,
+in an empty window, and invalid ones.
 
-The window is of the example transfer's deadline; its entries are made up, but for a stranger's copy of the transfer itself,
-which hides nothing. Nothing is executed: the state holds the mark, the window's record, and fillers that split the map.
+The expiry window is the one that contains the example transfer's deadline. Its entries are
+synthetic, except for a copy of the transfer signed by an unrelated key, which does not prevent the
+proof. Nothing is executed: the state contains only the mark, the window's record, and filler
+records that make the map split.
 """
 
 from bisect import bisect_left
@@ -52,11 +55,11 @@ from vectors.examples import (
 )
 
 FILLERS = 60
-"""Records beside those that are shown."""
+"""The number of filler records in the state, in addition to those that are proven."""
 
 
 class Shown:
-    """A certified state in which one window is closed, holding `entries`."""
+    """A certified state with one closed expiry window that contains `entries`."""
 
     def __init__(
         self,
@@ -83,13 +86,15 @@ class Shown:
         self.block = certified(network, self.state.root, oldest_ms)
 
     def neighbour(self, index: int) -> Neighbour | None:
-        """The entry at `index`, None beyond the edges."""
+        """Return the entry at `index` with its Merkle path, or None if the index is out of
+        range.
+        """
         if not 0 <= index < len(self.entries):
             return None
         return Neighbour(index, self.entries[index], self.tree.path(index))
 
     def absence(self, transaction: Transaction) -> Absence:
-        """What a node would show of this transaction."""
+        """Return the non-inclusion proof that a node would produce for `transaction`."""
         digest = self.network.digester.digest(transaction)
         place = sought(transaction.account, transaction.id, digest)
         at = bisect_left(self.entries, place)
@@ -103,7 +108,7 @@ class Shown:
 
 
 def certified(network: Network, state_root: bytes, time_ms: int) -> BlockProof:
-    """An empty block at height 1 with this state after it."""
+    """Return a proof for an empty block at height 1 with the given state root."""
     parent = genesis_link(network.hash, EMPTY_ROOT)
     history, empty = Log([leaf_hash(parent)]).root(), Tree([]).root
     header = Header(1, network.chain, LANE, EPOCH, HEIGHT, parent, history, time_ms, 0, empty)
@@ -113,12 +118,16 @@ def certified(network: Network, state_root: bytes, time_ms: int) -> BlockProof:
 
 
 def lost_transfer(network: Network) -> Transaction:
-    """The example transfer, signed; in the absences it stands without its signatures."""
+    """Return the signed example transfer. Non-inclusion proofs contain it without its
+    signatures.
+    """
     return example_payments(network)[2]
 
 
 def example_entries(network: Network) -> list[bytes]:
-    """Two below the transfer's place, one of them a stranger's copy of it, and three above."""
+    """Return five window entries: two that sort before the transfer, including a copy signed by an
+    unrelated key, and three that sort after it.
+    """
     lost = lost_transfer(network)
     digest = network.digester.digest(lost)
     copy = body_id(encode(network.signed(lost, 0x44)))
@@ -131,14 +140,18 @@ def example_entries(network: Network) -> list[bytes]:
 
 
 def shown_of(network: Network, entries: Sequence[bytes], fillers: int = FILLERS) -> Shown:
-    """The window of the transfer's deadline with these entries, and a mark just behind it."""
+    """Return a state in which the window of the transfer's deadline contains `entries` and has just
+    closed.
+    """
     window_ms = network.genesis.parameters.window_ms
     start_ms = window_start(lost_transfer(network).valid_until_ms, window_ms)
     return Shown(network, entries, start_ms, start_ms + window_ms, fillers)
 
 
 def example_absences(network: Network) -> dict[str, Absence]:
-    """One for each way in which a place can be empty."""
+    """Return one valid non-inclusion proof for each position that the missing entry can have in its
+    window.
+    """
     lost, entries = lost_transfer(network), sorted(example_entries(network))
     windows = {
         "between": entries,
@@ -151,7 +164,7 @@ def example_absences(network: Network) -> dict[str, Absence]:
 
 
 def false_absences(network: Network) -> dict[str, tuple[str, Absence]]:
-    """Absences that prove nothing, each with the step at which a verifier stops."""
+    """Return invalid non-inclusion proofs, each with the verification step that must fail."""
     lost, entries = lost_transfer(network), sorted(example_entries(network))
     shown, true = shown_of(network, entries), example_absences(network)
     between, empty = true["between"], true["empty"]
@@ -212,7 +225,7 @@ def false_absences(network: Network) -> dict[str, tuple[str, Absence]]:
 
 
 def absence_vectors(network: Network) -> dict[str, Any]:
-    """Encoded, and one as a file."""
+    """Return the encoded non-inclusion proof vectors, and one proof as a JSON file."""
     verifier = Verifier(network.genesis)
     true, false = example_absences(network), false_absences(network)
     for name, absence in true.items():

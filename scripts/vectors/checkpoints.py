@@ -1,4 +1,6 @@
-"""The published vectors of checkpoints: a document, the note of the same, tiles of its log, and documents that are refused."""
+"""Test vectors for checkpoints: a checkpoint document, its signed note, the tiles of its log, and
+invalid documents.
+"""
 
 from hashlib import sha256
 from typing import Any
@@ -36,7 +38,7 @@ from vectors.examples import LANE, Network, checkpoint_key, vote_key
 from vectors.receipts import Maker, closing
 
 SIZE = 300
-"""Leaves of the example's log: one full tile and one partial one."""
+"""The number of leaves in the example log, which gives one full tile and one partial tile."""
 OLDER = 100
 SIGNERS = (0, 1, 3)
 WITNESS = Ed25519PrivateKey.from_private_bytes(b"\x30" * 32)
@@ -44,7 +46,9 @@ TIME_S = 1_700_000_000
 
 
 def example_links() -> list[bytes]:
-    """Link h is SHA-256 of h as u64: a log needs no blocks."""
+    """Return synthetic block hashes for the example log. The hash at height h is the SHA-256 of h
+    as a u64.
+    """
     return [sha256(height.to_bytes(8, "big")).digest() for height in range(SIZE)]
 
 
@@ -54,7 +58,9 @@ def signed(
     signers: tuple[int, ...],
     members: MemberSet | None = None,
 ) -> Checkpoint:
-    """One signature of these members, of epoch 0 if nobody says otherwise."""
+    """Return a checkpoint with the aggregate signature of `signers`. The validator set defaults to
+    that of epoch 0.
+    """
     message = statement.message(network.chain, LANE)
     total = present(
         bls.aggregate([checkpoint_key(number).sign(message) for number in signers]), "no signature"
@@ -64,7 +70,9 @@ def signed(
 
 
 def of_epoch_1(network: Network, statement: Statement) -> CheckpointDocument:
-    """The same statement, signed after bank A's spare 101 took the place of member 1: by that spare, too."""
+    """Return a checkpoint document for epoch 1, in which bank A's spare 101 has replaced validator
+    1 and is one of the signers.
+    """
     step = closing(Maker(network))
     members = MemberSet.of(step.members, network.genesis.engine)
     later = signed(network, replace(statement, epoch=1), (0, 2, 101), members)
@@ -72,7 +80,7 @@ def of_epoch_1(network: Network, statement: Statement) -> CheckpointDocument:
 
 
 def checkpoint_vectors(network: Network) -> dict[str, Any]:
-    """All of section 10."""
+    """Return the checkpoint vectors for section 10 of docs/formats.md."""
     links = example_links()
     log = Log(map(leaf_hash, links))
     statement = Statement(0, SIZE - 1, links[-1], log.root())
@@ -109,7 +117,9 @@ def checkpoint_vectors(network: Network) -> dict[str, Any]:
 
 
 def _refused(network: Network, statement: Statement, good: Checkpoint) -> dict[str, Any]:
-    """Documents that are well formed and false, each in one place, with our verifier's sentence."""
+    """Return well-formed checkpoint documents with one defect each, and the Python verifier's
+    message for each.
+    """
     wrong = {
         "two of four signed": signed(network, statement, (0, 1)),
         "two signed and three are claimed": replace(
@@ -139,7 +149,9 @@ def _refused(network: Network, statement: Statement, good: Checkpoint) -> dict[s
 
 
 def outside() -> bytes:
-    """A point of the curve over the extension field that is not in G2: Wycheproof has such ones, this is the first by its x."""
+    """Return the first point, by x coordinate, that is on the curve over the extension field but
+    not in the subgroup G2. Wycheproof has similar test points.
+    """
     from py_arkworks_bls12381 import G2Point
 
     for x in range(1, 1_000):

@@ -1,7 +1,7 @@
-"""The network, transactions, outcomes and votes that the published vectors are made of.
+"""The example network, transactions, outcomes and votes used in the published test vectors.
 
-Every key is made from a repeated byte, so anyone can make the same signatures. What the outcomes say is what the rules of this
-genesis document would give; nothing is executed here.
+Every key is derived from a repeated byte, so anyone can reproduce the signatures. Nothing is
+executed, but the outcomes are those that the rules of this genesis document would produce.
 """
 
 from collections.abc import Sequence
@@ -71,41 +71,47 @@ LANE, EPOCH, VIEW, HEIGHT = 0, Epoch(0), View(0), Height(1)
 
 
 def spend_key(byte: int) -> PrivateKey:
-    """The secp256k1 key whose secret is one byte, 32 times."""
+    """Return the secp256k1 key whose secret is `byte` repeated 32 times."""
     return PrivateKey(bytes([byte]) * 32)
 
 
 def witness_of(secret: int, digest: bytes) -> Witness:
-    """The signature of the key with this secret."""
+    """Sign `digest` with `spend_key(secret)`, and return the signature with its public key."""
     key = spend_key(secret)
     signature = key.sign_recoverable(digest, hasher=None)[:64]
     return Witness(SUITE_SECP256K1_EIP712, key.public_key.format(), signature)
 
 
 def vote_key(byte: int) -> Ed25519PrivateKey:
-    """The Ed25519 key whose seed is one byte, 32 times."""
+    """Return the Ed25519 key whose seed is `byte` repeated 32 times."""
     return Ed25519PrivateKey.from_private_bytes(bytes([byte]) * 32)
 
 
 def member_entry(number: int, participant: ParticipantId, name: str) -> MemberEntry:
-    """Member n votes with the key of byte 0x10 + n."""
+    """Return the entry for validator `number`, whose vote key is `vote_key(0x10 + number)`."""
     key = vote_key(0x10 + number).public_key().public_bytes_raw()
     return MemberEntry(NodeId(number), name, participant, key, sha256(bytes([number])).digest())
 
 
 def checkpoint_key(number: int) -> bls.SecretKey:
-    """Member n signs checkpoints with the secret of byte 0x20 + n mod 64, 32 times."""
+    """Return a validator's BLS checkpoint key, whose secret is the byte 0x20 + (`number` mod 64)
+    repeated 32 times.
+    """
     return bls.SecretKey(bytes([0x20 + number % 64]) * 32)
 
 
 def checkpoint_entry(number: int) -> CheckpointKey:
-    """How it enters, in genesis or later."""
+    """Return a validator's public checkpoint key and proof of possession, as registered at genesis
+    or later.
+    """
     key = checkpoint_key(number)
     return CheckpointKey(NodeId(number), key.public_key, key.prove_possession())
 
 
 def example_genesis() -> Genesis:
-    """Three participants, four members, one asset, two rules."""
+    """Return the example genesis document, with three participants, four validators, one asset and
+    two rules.
+    """
     participants = tuple(
         ParticipantEntry(
             ParticipantId(number),
@@ -144,7 +150,7 @@ T = TypeVar("T", bound=Transaction)
 
 
 class Network:
-    """What follows from the genesis document."""
+    """A genesis document and the values derived from it: hash, chain id and EIP-712 domain."""
 
     def __init__(self, genesis: Genesis | None = None) -> None:
         self.genesis = example_genesis() if genesis is None else genesis
@@ -157,14 +163,16 @@ class Network:
         return account_id(self.chain, ParticipantId(participant), serial)
 
     def signed(self, transaction: T, *secrets: int) -> T:
-        """The transaction with one witness per secret, sorted by key."""
+        """Return `transaction` with one signature for each secret, sorted by key."""
         digest = self.digester.digest(transaction)
         witnesses = [witness_of(secret, digest) for secret in secrets]
         return replace(transaction, witnesses=tuple(sorted(witnesses, key=lambda each: each.key)))
 
 
 def example_transactions(network: Network) -> list[Transaction]:
-    """One of every kind. Bank A signs with two keys, the central bank with one."""
+    """Return one transaction of each kind. Bank A signs with two keys, and the central bank with
+    one.
+    """
     return [
         *example_payments(network),
         *example_changes(network),
@@ -177,7 +185,7 @@ def example_transactions(network: Network) -> list[Transaction]:
 
 
 def common_fields(network: Network, participant: int, number: int) -> dict[str, Any]:
-    """The fields that all kinds begin with."""
+    """Return the fields that every transaction kind has."""
     return {
         "chain": network.chain,
         "lane": LANE,
@@ -188,7 +196,9 @@ def common_fields(network: Network, participant: int, number: int) -> dict[str, 
 
 
 def example_changes(network: Network) -> list[Transaction]:
-    """The central bank governs: member 3 leaves, 4 joins. Bank A puts its spare id 101 in the place of member 1."""
+    """Return two validator set changes: the governor replaces validator 3 with validator 4, and
+    bank A replaces validator 1 with its spare id 101.
+    """
     change = ChangeMembers(
         **common_fields(network, 1, 0xA4),
         payload_root=bytes(32),
@@ -211,7 +221,9 @@ def example_changes(network: Network) -> list[Transaction]:
 
 
 def example_rotation(network: Network) -> Transaction:
-    """Bank A's root account gives the account that was opened another key."""
+    """Return a transaction in which bank A's root account replaces the keys of the example
+    account.
+    """
     rotation = ReplaceKeys(
         **common_fields(network, 2, 0xA6),
         payload_root=bytes(32),
@@ -223,7 +235,9 @@ def example_rotation(network: Network) -> Transaction:
 
 
 def example_raise(network: Network) -> Transaction:
-    """The central bank raises the level to 2, for which all four members are ready. What the level means is a number of this example."""
+    """Return an upgrade to protocol level 2, with readiness signatures from all four validators.
+    Its `meaning` hash is an arbitrary example value.
+    """
     meaning, until_ms = b"\x77" * 32, CREATED_MS + 3_600_000
     ready = [
         Ready(
@@ -244,7 +258,9 @@ def example_raise(network: Network) -> Transaction:
 
 
 def example_decision(network: Network) -> Transaction:
-    """The central bank lowers a limit, gives an account another tier, adds an asset with its limits, and names a successor."""
+    """Return a governance change that lowers a limit, changes an account's tier, adds an asset with
+    its limits, and names a successor.
+    """
     limits = [
         NewLimit(1, "GBP", 0, 90_000, 0, bytes(32)),
         NewLimit(1, "USD", 0, 80_000, 1_000, b"\x51" * 32),
@@ -262,7 +278,7 @@ def example_decision(network: Network) -> Transaction:
 
 
 def example_payment(network: Network) -> Payment:
-    """Bank A's customer answers a payment request, and may wait for a day."""
+    """Return a payment from bank A that pays a payment request and may be held for one day."""
     draft = Payment(
         **(common_fields(network, 2, 0xA9) | {"valid_until_ms": CREATED_MS + 86_400_000}),
         payload_root=b"\xb0" * 32,
@@ -276,7 +292,9 @@ def example_payment(network: Network) -> Payment:
 
 
 def example_decisions(network: Network) -> list[Transaction]:
-    """The central bank's service has scored the payment; bank A names who decides about it, and lets it go."""
+    """Return the review transactions for the example payment: bank A's release, the central bank's
+    fraud score, and bank A's appointment of a reviewer.
+    """
     asked = example_payment(network)
     payment = network.digester.digest(asked)
     scored = Attest(
@@ -306,14 +324,14 @@ def example_decisions(network: Network) -> list[Transaction]:
 
 
 def members_of_epoch_1(network: Network) -> EpochMembers:
-    """After bank A's activation."""
+    """Return the validator set after bank A has activated its spare."""
     new = member_entry(101, ParticipantId(2), "node-1")
     members = (*(each for each in network.genesis.members if each.id != 1), new)
     return EpochMembers(1, members, tuple(checkpoint_key(each.id).public_key for each in members))
 
 
 def example_payments(network: Network) -> list[Transaction]:
-    """The kinds that open accounts and move money."""
+    """Return an account opening, an issuance and a transfer."""
     keys = tuple(sorted(spend_key(byte).public_key.format() for byte in (0x21, 0x22, 0x23)))
     seed = b"\x5e" * 16
     opening = OpenAccount(
@@ -345,7 +363,7 @@ def example_payments(network: Network) -> list[Transaction]:
 def commit_certificate(
     network: Network, header: Header, link: Link, signers: Sequence[int] = (0, 2, 3)
 ) -> Certificate:
-    """COMMIT votes of three members of the header's epoch."""
+    """Return a quorum certificate with the COMMIT votes of `signers` in the header's epoch."""
     height, parent, epoch = Height(header.height), Link(header.parent_link), Epoch(header.epoch)
     message = signing.vote_message(
         network.chain, LANE, epoch, VIEW, height, Phase.COMMIT, link, parent

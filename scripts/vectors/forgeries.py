@@ -1,7 +1,9 @@
-"""False receipts that a dishonest quorum signed: each must be found by one step of a verifier, and by no other.
+"""Forged receipts signed by a dishonest quorum. Each must be detected by exactly one verification
+step.
 
-A forgery is wrong in one place, and everything after that place is signed as if it were right, so a verifier that lacks the
-step takes it. Keys are the published ones. Not here: texts that are no receipt at all (`receipt_vectors`).
+Each forgery has one defect, and everything that depends on it is signed as if it were correct, so a
+verifier that omits the step accepts the forgery. The keys are the published example keys. Malformed
+files are in `receipt_vectors`.
 """
 
 from collections.abc import Iterator
@@ -44,7 +46,7 @@ from vectors.receipts import (
 
 
 def forgeries(make: Maker) -> Iterator[Example]:
-    """Every one, in the order of the checks."""
+    """Yield all forgeries, in the order of the verification steps."""
     yield from false_epochs(make)
     yield from false_blocks(make)
     yield from false_certificates(make)
@@ -83,7 +85,9 @@ def false_epochs(make: Maker) -> Iterator[Example]:
 
 
 def reclosed(make: Maker, members: EpochMembers) -> Any:
-    """The closing block as it would be with these members, signed by the old ones."""
+    """Return the epoch's closing block with `members` as the next validator set, certified by the
+    old validators.
+    """
     step = closing(make)
     result = replace(step.result, next_epoch=members_digest(members))
     certificate = make.certificate(step.header, link_of(step.header, result))
@@ -159,7 +163,9 @@ def false_certificates(make: Maker) -> Iterator[Example]:
 
 
 def with_torsion(make: Maker, receipt: Receipt) -> CertVote:
-    """Member 0's vote with a point of order 2 added to R: [8][s]B = [8](R + [k]A) holds, [s]B = R + [k]A does not."""
+    """Return validator 0's vote with a point of order 2 added to R, so that [8][s]B = [8](R + [k]A)
+    holds but [s]B = R + [k]A does not.
+    """
     certificate, key = receipt.block.certificate, vote_key(0x10)
     message = signing.vote_message(
         make.network.chain,
@@ -178,7 +184,7 @@ def with_torsion(make: Maker, receipt: Receipt) -> CertVote:
     honest, public = key.sign(message), key.public_key().public_bytes_raw()
     challenge = int.from_bytes(sha512(honest[:32] + public + message).digest(), "little")
     nonce = (int.from_bytes(honest[32:], "little") - challenge * secret) % order
-    # (x, y) + (0, -1) = (-x, -y), so the encoding has another y and the other sign.
+    # (x, y) + (0, -1) = (-x, -y), so the encoding has a different y and the opposite sign.
     point = int.from_bytes(honest[:32], "little")
     y, sign = prime - point % 2**255, 1 - (point >> 255)
     commitment = (y + (sign << 255)).to_bytes(32, "little")

@@ -1,4 +1,7 @@
-"""Worked vectors of what two banks' hubs share: a card, what an envelope is bound to, what the receiver signs, and a payment's name for its message."""
+"""Test vectors for the exchange between two ISO 20022 gateways: the gateway descriptor, the
+envelope's binding, the receiver's signed acknowledgement, and a payment's commitment to its
+message.
+"""
 
 from hashlib import sha256
 from typing import Any
@@ -12,11 +15,11 @@ from tallystick.node.iso.passing.envelope import bound_to, said_of
 from vectors.examples import CREATED_MS, Network, vote_key, witness_of
 
 BANK_A_SECRETS = (2, 9)
-"""Of its root account's keys, as `spend_key` takes them."""
+"""The `spend_key` arguments for the keys of bank A's root account."""
 
 
 def message_vectors(network: Network) -> dict[str, Any]:
-    """Bank B gives bank A the message of a payment."""
+    """Return the vectors for a payment message that bank B sends to bank A."""
     sealing = X25519PrivateKey.from_private_bytes(b"\x20" * 32).public_key().public_bytes_raw()
     signing = vote_key(0x21).public_key().public_bytes_raw()
     bare = Card(

@@ -1,6 +1,6 @@
-"""Receipts for whoever writes another verifier: how one is made, and genuine ones of every kind.
+"""Builds valid receipts of every kind, as test vectors for other verifier implementations.
 
-Not here: false ones (`vectors.forgeries`), and texts that are no receipt at all (`receipt_vectors`).
+Forged receipts are in `vectors.forgeries`, and malformed files are in `receipt_vectors`.
 """
 
 from collections.abc import Iterator
@@ -47,12 +47,16 @@ U63_MAX: Final = 2**63 - 1
 FILLER: Final = sha256(b"another transaction of the block").digest()
 QUEUED: Final = {"status": 4, "final": False, "reason": 105}
 HELD: Final = {"status": 5, "final": False, "reason": 121, "findings": (Finding(4, 1, 2, 7, 5, 0),)}
-"""What an interim outcome says: INSUFFICIENT_FUNDS; ROLLING_TOTAL, since rule R04 says HOLD."""
+"""The fields of the interim outcomes: queued for INSUFFICIENT_FUNDS, and held for ROLLING_TOTAL
+because rule R04 returns HOLD.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """One receipt, the genesis file that it is held against, and the step that fails (None: it is genuine)."""
+    """A test receipt, the name of the genesis file to verify it against, and the step that must
+    fail (None if it is valid).
+    """
 
     name: str
     genesis: str
@@ -61,7 +65,9 @@ class Example:
 
 
 def geneses() -> dict[str, Genesis]:
-    """The published network, one under Raft, and one whose member 0 has a vote key of small order."""
+    """Return three genesis documents: the published example, a Raft variant, and one in which
+    validator 0's vote key has small order.
+    """
     pbft = example_genesis()
     weak = replace(pbft.members[0], vote_key=(1).to_bytes(32, "little"))
     return {
@@ -73,7 +79,7 @@ def geneses() -> dict[str, Genesis]:
 
 @dataclass(frozen=True, slots=True)
 class Maker:
-    """Blocks of one network, signed by whoever is asked."""
+    """Builds blocks, certificates and receipts for one network, signed by any chosen validators."""
 
     network: Network
 
@@ -81,14 +87,14 @@ class Maker:
         return self.network.signed(transaction, *secrets)
 
     def transfer(self, **changes: Any) -> Transfer:
-        """The published payment on this network, signed by bank A."""
+        """Return the example transfer with `changes` applied, signed by bank A."""
         payment = replace(example_payments(self.network)[2], **changes)
         signed = self.network.signed(payment, 2, 9)
         assert isinstance(signed, Transfer)
         return signed
 
     def outcome(self, transaction: Transaction, **changes: Any) -> Outcome:
-        """Settled, at height 1 and index 0, unless told otherwise."""
+        """Return an outcome for `transaction`. By default it is settled at height 1, index 0."""
         plain = Outcome(
             version=1,
             lane=LANE,
@@ -109,7 +115,9 @@ class Maker:
     def block(
         self, body: bytes, outcome: Outcome, **changes: Any
     ) -> tuple[Header, Result, Tree, Tree]:
-        """A block of two transactions, ours first."""
+        """Build a block of two transactions, with `body` first. Return its header, result and both
+        Merkle trees.
+        """
         ordered = Tree([body, FILLER])
         executed = Tree([leaf_hash(OUTCOME.encode(outcome)), FILLER])
         first = genesis_link(self.network.hash, EMPTY_ROOT)
@@ -141,7 +149,9 @@ class Maker:
         view: int = 0,
         **changes: Any,
     ) -> Certificate:
-        """Votes over what `changes` leave, by the members' published keys."""
+        """Return a quorum certificate with `changes` applied, signed with the validators' published
+        keys.
+        """
         parent = Link(header.parent_link)
         bare = Certificate(
             phase, Epoch(header.epoch), View(view), Height(header.height), link, parent, ()
@@ -167,7 +177,9 @@ class Maker:
         header: dict[str, Any] | None = None,
         **votes: Any,
     ) -> Receipt:
-        """A receipt whose block, outcome and certificate say what the caller wants."""
+        """Return a receipt for `transaction`, with optional overrides for its outcome, header and
+        certificate.
+        """
         said = self.outcome(transaction, **(outcome or {}))
         raw = encode(transaction)
         top, result, ordered, executed = self.block(body_id(raw), said, **(header or {}))
@@ -229,7 +241,9 @@ def genuine(make: Maker) -> Iterator[Example]:
 
 
 def anchored(make: Maker) -> Receipt:
-    """Block 1 has no certificate of its own; block 2, which holds its link, has one."""
+    """Return a receipt for block 1 that is proven through the history tree and certificate of block
+    2.
+    """
     receipt = make.receipt(make.transfer())
     link = link_of(receipt.block.header, receipt.block.result)
     history = Log([leaf_hash(receipt.block.header.parent_link), leaf_hash(link)])
@@ -247,7 +261,9 @@ def anchored(make: Maker) -> Receipt:
 
 
 def closing(make: Maker, **changes: Any) -> EpochStep:
-    """Block 1 closes epoch 0: bank A's spare 101 takes the place of member 1."""
+    """Return the epoch step in which block 1 closes epoch 0 and bank A's spare 101 replaces
+    validator 1.
+    """
     members = members_of_epoch_1(make.network)
     header, result, *_ = make.block(FILLER, make.outcome(make.transfer()))
     result = replace(result, next_epoch=members_digest(members))
@@ -256,7 +272,9 @@ def closing(make: Maker, **changes: Any) -> EpochStep:
 
 
 def next_epoch(make: Maker, *steps: EpochStep, **header: Any) -> Receipt:
-    """Block 2, the first of epoch 1, signed by members 0, 2 and 101."""
+    """Return a receipt for block 2, the first block of epoch 1, certified by validators 0, 2 and
+    101.
+    """
     steps = steps or (closing(make),)
     place = {"epoch": 1, "height": 2} | header
     said = {"height": place["height"]}

@@ -1,4 +1,6 @@
-"""Worked vectors of a payment request: its text, what stands on the ledger of it, and the ids of attempts and refunds."""
+"""Test vectors for a payment request: its text, its commitment on the ledger, and the ids of
+payment attempts and refunds.
+"""
 
 from typing import Any
 
@@ -11,11 +13,11 @@ from tallystick.wallet.core.refunds import refund_id, refund_label
 from vectors.examples import CREATED_MS, Network, witness_of
 
 BANK_A_SECRETS = (2, 9)
-"""Of its root account's keys, as `spend_key` takes them."""
+"""The `spend_key` arguments for the keys of bank A's root account."""
 
 
 def request_vectors(network: Network) -> dict[str, Any]:
-    """Bank A asks for 12.50 USD, for a customer whose account it calls "Corner Shop"."""
+    """Return the vectors for a request for 12.50 USD from "Corner Shop", a customer of bank A."""
     made_s = CREATED_MS // 1_000
     account = network.account(2, 1)
     bare = Badge(account, 2, "Corner Shop", made_s + 31_536_000, (bytes(64),))

@@ -1,6 +1,8 @@
-"""Receipts of version 2, genuine and false: what moved, findings that are shown or not, and payments that waited.
+"""Valid and forged version 2 receipts, covering moved amounts, disclosed and undisclosed findings,
+and held payments.
 
-A dishonest quorum signs all of these. Some name kinds, reasons and causes that only later releases will know: verifiers take them, too.
+The quorum signs all of them, including the forged ones. Some use kinds, reasons and causes that
+only future releases will define; verifiers must accept those too.
 """
 
 from collections.abc import Iterator
@@ -36,7 +38,7 @@ from vectors.examples import CREATED_MS, example_payment, example_payments
 from vectors.receipts import FILLER, U63_MAX, Example, Maker
 
 SEED: Final = b"\x02" * 16
-"""Of bank A's root account, in the genesis document."""
+"""The seed of bank A's root account in the genesis document."""
 ALLOWED: Final = (
     Finding2(1, 1, 0, Unit.MINOR, 0, 125_075, 500_000, 374_925),
     Finding2(4, 1, 0, Unit.MINOR, DAY_S, 225_075, 5_000_000, 4_774_925),
@@ -55,7 +57,7 @@ A_DAY_LATER: Final[dict[str, Any]] = {"time_ms": CREATED_MS + 86_400_000}
 
 
 def shown(make: Maker, transaction: Transaction, findings: tuple[Finding2, ...]) -> ShownFindings:
-    """Blinded as the ledger does it."""
+    """Return `findings` with the blinding value that the ledger would use."""
     (blind,) = blinds_for([SEED + make.network.digester.digest(transaction)])
     return ShownFindings(1, blind, findings)
 
@@ -67,7 +69,9 @@ def receipt2(
     header: dict[str, Any] | None = None,
     **said: Any,
 ) -> Receipt2:
-    """A receipt of version 2. With a cause of its own the block has no such transaction, but its outcome alone."""
+    """Return a version 2 receipt. If the outcome's cause is not the transaction itself, the block
+    contains only the outcome.
+    """
     opening = shown(make, transaction, findings) if findings else None
     first = make.outcome(transaction)
     settled = said.get("status", Status.SETTLED) == Status.SETTLED
@@ -85,7 +89,7 @@ def _sealed(
     header: dict[str, Any] | None = None,
     opening: ShownFindings | None = None,
 ) -> Receipt2:
-    """The receipt of an outcome that a quorum has signed, whatever it says."""
+    """Return a quorum-certified receipt for `outcome`, whether or not the outcome is valid."""
     waited = outcome.cause != Cause.TRANSACTION
     top, result, ordered, executed = make.block(FILLER if waited else body_id(raw), outcome, **(header or ON_TIME))  # fmt: skip
     proof = BlockProof(top, result, make.certificate(top, link_of(top, result)))
@@ -94,7 +98,7 @@ def _sealed(
 
 
 def of_later_kind(make: Maker, chain: int | None = None, **said: Any) -> Receipt2:
-    """A transaction of kind 13, which no release of today knows."""
+    """Return a receipt for a transaction of kind 13, which no current release defines."""
     known = receipt2(make, make.transfer()).outcome
     chain = make.network.chain if chain is None else chain
     raw = msgspec.msgpack.encode([13, chain, 0, known.account, known.id, "whatever", [1, 2]])
@@ -103,7 +107,7 @@ def of_later_kind(make: Maker, chain: int | None = None, **said: Any) -> Receipt
 
 
 def genuine2(make: Maker) -> Iterator[Example]:
-    """One of every sort."""
+    """Yield one valid version 2 receipt of each kind."""
     payment, waits = make.transfer(), example_payment(make.network)
     opening, issue, _ = example_payments(make.network)
     settled = receipt2(make, payment, ALLOWED)
@@ -132,7 +136,7 @@ def genuine2(make: Maker) -> Iterator[Example]:
 
 
 def forgeries2(make: Maker) -> Iterator[Example]:
-    """Wrong in one place each, and signed as if they were right."""
+    """Yield forged version 2 receipts, each with one defect and correctly signed."""
     payment, waits = make.transfer(), example_payment(make.network)
     opening = example_payments(make.network)[0]
     good = receipt2(make, payment, ALLOWED)

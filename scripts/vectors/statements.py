@@ -1,7 +1,8 @@
-"""The published vectors of statements with proofs: one that verifies, and what is refused.
+"""Test vectors for account statements with proofs: one valid statement and several invalid ones.
 
-Bank A pays 1,250.75 to bank B, which pays the same back: all balances are as before, so only the hourly sums show when both payments are
-left out. Nothing is executed: the account's records are written here as the contracts would leave them.
+Bank A pays 1,250.75 to bank B, which pays the same amount back. The balances are unchanged, so only
+the hourly totals reveal a statement that omits both payments. Nothing is executed: the account
+records are written as the contracts would write them.
 """
 
 from collections.abc import Sequence
@@ -47,14 +48,16 @@ _SEED: Final = b"\x5e" * 16
 
 
 class Told:
-    """Two blocks, bank A's record after each, and the receipts of the second one's payments."""
+    """The data for an example statement: two blocks, bank A's account record after each, and the
+    receipts of the second block's payments.
+    """
 
     def __init__(self, network: Network) -> None:
         self.network, self.account = network, network.account(2)
         self._links = [genesis_link(network.hash, EMPTY_ROOT)]
         paid = example_payments(network)[2]
         if not isinstance(paid, Transfer):
-            broken("the third example is a payment")
+            broken("the third example transaction is not a Transfer")
         back = replace(
             paid, account=network.account(3), creditor=self.account, id=b"\xa7" * 32, witnesses=()
         )
@@ -67,12 +70,12 @@ class Told:
     def _record(
         self, height: int, payments: Sequence[Transaction], sent: tuple[tuple[str, SentByHour], ...]
     ) -> ProvenRecord:
-        """Bank A's account after a block with these payments."""
+        """Return bank A's proven account record after a block with `payments`."""
         keys = tuple(sorted(spend_key(byte).public_key.format() for byte in (2, 9)))
         contents = AccountContents(1, 2, 0, 3, 2, keys, (("USD", HELD_MINOR),), sent)
         key, value, blind = (
             ACCOUNT_KEY + self.account,
-            CONTENTS.encode(astuple(contents)[:8]),  # nothing has waited
+            CONTENTS.encode(astuple(contents)[:8]),  # no held payments
             blind_of(_SEED, height),
         )
         state = StateMap()
@@ -112,7 +115,7 @@ class Told:
 
 
 def false_statements(told: Told) -> dict[str, tuple[str, ProvenStatement]]:
-    """Statements that prove nothing, each with the step at which a verifier stops."""
+    """Return invalid statements, each with the verification step that must fail."""
     paid, back = told.receipts
     whole = told.statement(told.receipts)
     return {
@@ -127,7 +130,7 @@ def false_statements(told: Told) -> dict[str, tuple[str, ProvenStatement]]:
 
 
 def statement_vectors(network: Network) -> dict[str, Any]:
-    """Encoded, and as a file."""
+    """Return the encoded statement vectors, and the valid statement as a JSON file."""
     told, verifier = Told(network), Verifier(network.genesis)
     whole = told.statement(told.receipts)
     invariant(check_statement(verifier, whole).ok, "the example does not verify")

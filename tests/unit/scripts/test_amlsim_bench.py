@@ -92,8 +92,8 @@ def test_the_smallest_amount_finds_fraud_with_the_leak_and_not_without(tmp_path:
 @pytest.mark.parametrize(
     ("transactions", "sentence"),
     [
-        (None, "there is no transactions.csv in it"),
-        (HEAD, "holds no payments"),
+        (None, "does not contain transactions.csv"),
+        (HEAD, "contains no payments"),
         (HEAD + "1,2,3\n", "line 2 of transactions.csv has no time"),
         (HEAD + "1,2,1e3,1\n", "'1e3' is not an amount"),
     ],
@@ -110,5 +110,5 @@ def test_a_file_that_is_missing_or_cut_off_ends_the_bench_with_a_sentence(tmp_pa
         amlsim.main([str(tmp_path / "nothing.tgz")])
     path = sample(tmp_path, leaking(500))
     path.write_bytes(path.read_bytes()[:-1_000])
-    with pytest.raises(SystemExit, match="not a whole tar file"):
+    with pytest.raises(SystemExit, match="not a tar file, or is truncated"):
         amlsim.main([str(path)])

@@ -15,7 +15,7 @@ def test_a_network_is_named_by_its_folder_or_its_file(tmp_path: Path) -> None:
     assert services.network_in(tmp_path) == tmp_path
     assert services.network_in(tmp_path / "network.json") == tmp_path
     assert services.network_in(None) is None
-    with pytest.raises(Trouble, match="mistyped: there is no network"):
+    with pytest.raises(Trouble, match=r"mistyped: network\.json not found"):
         services.network_in(tmp_path / "mistyped")
 
 
@@ -46,7 +46,7 @@ def test_a_server_of_another_user_is_not_said_to_be_down(tmp_path: Path) -> None
     if me == 0:  # root may enter any folder
         os.seteuid(65_534)
     try:
-        with pytest.raises(Trouble, match="run this with sudo"):
+        with pytest.raises(Trouble, match="run this command with sudo"):
             services.kept_of(theirs)
     finally:
         os.seteuid(me)
