@@ -1,2 +1,5 @@
-"""The bank's node: `core` decides, `storage` and `runtime` touch the world, `api` and `audit` answer people,
-`config` says how, `compose` joins the parts, `cli` starts them. Exports nothing."""
+"""A bank's node. This package exports nothing.
+
+`core` contains the logic, `storage` and `runtime` perform I/O, and `api` and `audit` serve clients.
+`config` defines the settings, `compose` assembles the components and `cli` starts them.
+"""

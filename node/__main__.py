@@ -1,4 +1,6 @@
-"""`python -m tallystick.node run --config node.toml`: one node, without the rest of the command."""
+"""Entry point for `python -m tallystick.node run --config node.toml`, which runs a node without the
+rest of the CLI.
+"""
 
 from tallystick.node.cli import node_app
 

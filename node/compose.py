@@ -1,6 +1,6 @@
-"""The only place where ports meet adapters: from a configuration to the parts of one process, in the order of their start.
+"""The composition root: builds a node's components from its configuration, in startup order.
 
-Not here: what is checked before anything starts (`node.preflight`), how parts run (`node.runtime.supervisor`).
+`node.preflight` has the startup checks, and `node.runtime.supervisor` runs the components.
 """
 
 import asyncio
@@ -83,14 +83,16 @@ from tallystick.node.upkeep.segments import BACKED_UP, WIRE_CHUNK_BYTES
 CoreT = TypeVar("CoreT")
 
 STANDING_SECONDS = 1.0
-"""Between two looks at whether the peers call this node a member."""
+"""Interval between checks for peers reporting that this validator was removed."""
 
 _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
 class Composed:
-    """One node, put together and not started. Start `parts` in order, stop them in reverse."""
+    """An assembled node that has not been started. Start `parts` in order and stop them in
+    reverse.
+    """
 
     config: NodeConfig
     driver: Driver[Any, Any]
@@ -98,19 +100,19 @@ class Composed:
     api: "_Listener"
     parts: tuple[Part, ...]
     wait_halted: Callable[[], Awaitable[str]]
-    """Why the process must end."""
+    """Waits for a halt that must end the process, and returns the reason."""
     reread: Callable[[], None] = lambda: None
-    """Have the configuration read again, and taken over as far as a running node can."""
+    """Requests a configuration reload, which applies the settings that can change at runtime."""
 
     async def run(self, ready: Callable[[], None] = lambda: None) -> int:
-        """Run until a signal or a halt; the exit code (0, or 70 after a halt)."""
+        """Run the node until a signal or a halt, and return the exit code (70 after a halt)."""
         code = await Supervisor(self.parts, self.wait_halted, self.reread).run(ready)
         return EXIT_HALTED if self.driver.halted is not None else code
 
 
 @dataclass(slots=True)
 class _Listener:
-    """The HTTPS server at its configured address. `port` is known once it has started."""
+    """The HTTPS server and its configured address. `port` is set once the server has started."""
 
     server: ApiServer
     host: str
@@ -122,18 +124,22 @@ class _Listener:
 
 
 def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
-    """A member. Call it on the loop's thread. `OperationalError` says what is wrong and what to do."""
+    """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
+    the configuration, keys or data are unusable.
+    """
     if config.role != "member":
-        raise OperationalError(f"{config.source} is an observer's: use `tallystick observer run`")
+        raise OperationalError(
+            f"{config.source} configures an observer: use `tallystick observer run`"
+        )
     clock = clock or WallClock()
     genesis = genesis_of(config)
     check_id(config, genesis)
     me = NodeId(config.id)
-    signer = FileVoteSigner(me, present(config.vote_key, "a member without a vote key"))
+    signer = FileVoteSigner(me, present(config.vote_key, "validator has no vote key"))
     checkpoints = checkpoint_signer(config, genesis)
     world = _World(config, genesis, clock)
     with ExitStack() as opened:
-        guard = GuardFile(present(config.guard, "a member without a guard"))
+        guard = GuardFile(present(config.guard, "validator has no double-sign guard"))
         opened.callback(guard.close)
         store = _store(config)
         opened.callback(store.close)
@@ -170,9 +176,11 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
 
 
 def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
-    """An observer: it dials, follows, executes and serves readers; it has no key that votes."""
+    """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
+    has no vote key.
+    """
     if config.role != "observer":
-        raise OperationalError(f"{config.source} is a member's: use `tallystick node run`")
+        raise OperationalError(f"{config.source} configures a validator: use `tallystick node run`")
     clock = clock or WallClock()
     genesis = genesis_of(config)
     world = _World(config, genesis, clock)
@@ -203,7 +211,9 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
 
 
 class _World:
-    """What a member and an observer have in common. Every file is read and checked here, before a lock is taken."""
+    """Components shared by validators and observers. Their files are read and validated here,
+    before any lock is taken.
+    """
 
     def __init__(self, config: NodeConfig, genesis: Genesis, clock: Clock) -> None:
         self.config = config
@@ -234,12 +244,12 @@ class _World:
         self._watch_configuration()
 
     def follow(self, ledger: Ledger) -> None:
-        """Connections and answers go by the ledger's present members."""
+        """Make peer admission and API responses use the ledger's current validator set."""
         self.links.admit_by(partial(may_connect, ledger))
         self.network.follow(lambda: (ledger.members, ledger.voters))
 
     def driver(self, replica: Any, writer: DiskWriter, signer: Keys | None) -> Driver[Any, Any]:
-        """The loop around a core. `signer` None: a node that signs nothing."""
+        """Create the driver for `replica`. `signer` is None for a node that does not sign."""
         return Driver(
             replica,
             clock=self.clock,
@@ -252,7 +262,7 @@ class _World:
         )
 
     def _access(self) -> dict[str, Any]:
-        """The parts of the interface that depend on the configuration alone."""
+        """Build the API components that depend only on the configuration."""
         config, registry = self.config, self.telemetry.registry
         limits = limits_of(
             config,
@@ -282,11 +292,13 @@ class _World:
         }
 
     def _watch_configuration(self) -> None:
-        usable = "0 after a configuration that could not be taken over."
+        usable = "0 if the last configuration reload failed, otherwise 1."
         self.telemetry.watch("configuration_usable", usable, lambda: self._rereading.is_usable)
 
     def _reread(self) -> Callable[[], dict[str, object]]:
-        """On a thread: the configuration as it is now. What is returned takes it over, on the loop."""
+        """Read and validate the configuration on a worker thread, and return a function that
+        applies it on the event loop.
+        """
         try:
             now = load_config(self.config.source)
         except ConfigError as error:
@@ -294,7 +306,8 @@ class _World:
         identity, peers = Identity(now.tls_key, now.tls_certificate), peers_of(now)
         if certified_key(now.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
-                f"{now.tls_certificate} holds another key than this node runs with: other nodes would refuse it"
+                f"{now.tls_certificate} is for a different key than this node is running with, "
+                "so other nodes would reject it"
             )
 
         def take_over() -> dict[str, object]:
@@ -304,7 +317,8 @@ class _World:
             if now.log_level != self.config.log_level:
                 configure_logging(now.name, now.log_level)
                 self._log_anew()
-            # What waits for a restart is told again each time, until there was one.
+            # Settings that need a restart keep their old values, so every reload reports them
+            # again.
             self.config = replace(
                 self.config,
                 peers=now.peers,
@@ -321,7 +335,7 @@ class _World:
         return take_over
 
     def listener(self, parts: ApiParts, app: web.Application) -> _Listener:
-        """The HTTPS server for this app, with the node's gauges among its metrics."""
+        """Create the HTTPS server for `app` and register the node's gauges."""
         config = self.config
         show_state(parts, app)
         watch_expiring(app, parts.registry, lambda: expiring_of_node(self.config))
@@ -335,8 +349,12 @@ class _World:
         more: tuple[Part, ...],
         wait_halted: Callable[[], Awaitable[str]],
     ) -> Composed:
-        """Disk first and last, then the core, then those who talk to it. `opened` closes the files. A node that leads hands
-        over once its clients are gone, while its peers still hear it."""
+        """Put the components in startup order: storage, the driver, then peers and the API.
+        `opened` closes the files.
+
+        On shutdown, a leader transfers leadership after the API stops and while its peers are still
+        connected.
+        """
 
         async def close() -> None:
             with opened:
@@ -365,11 +383,13 @@ class _World:
 
 
 async def _nothing() -> None:
-    """A part that is open already."""
+    """Do nothing. Used as the start function of components that need no startup."""
 
 
 def links_of(config: NodeConfig, clock: Clock) -> Links:
-    """The node's links to the others, for whoever asks for blocks while the node itself stands still."""
+    """Create the node's peer connections, for maintenance commands that fetch blocks while the node
+    is stopped.
+    """
     return _links(config, Network(genesis_of(config)), clock)
 
 
@@ -398,12 +418,15 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
 
 
 def _begun(make: Callable[[], CoreT]) -> CoreT:
-    """The core as the database lets it begin. A record that cannot be read is a sentence, like a disk that cannot."""
+    """Construct the core from the database, converting an undecodable record into an
+    `OperationalError`.
+    """
     try:
         return make()
     except Refused as refused:
         raise OperationalError(
-            f"a stored record cannot be read ({refused}): `tallystick ledger verify` names it"
+            f"a stored record cannot be read ({refused}): run `tallystick ledger verify` to "
+            "locate it"
         ) from None
 
 
@@ -415,14 +438,16 @@ def _made(folder: Path) -> Path:
 
 
 def _store(config: NodeConfig) -> NodeStore:
-    """The node's database, opened by the keys that [storage] names."""
+    """Open the node's database with the keys configured in [storage]."""
     keys = open_keys(config.storage.sources, config.source.parent)
     not_yet()
     return open_store(_made(config.data), keys, f"`tallystick node seal --config {config.source}`")
 
 
 def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Part, ...]:
-    """A sealed store goes over to a new key while it runs; the configuration is read again, for it names that key."""
+    """Return the key rotation component if the store is encrypted. It reloads the configuration to
+    find the new key.
+    """
     if not isinstance(store, SealedStore):
         return ()
 
@@ -438,7 +463,11 @@ def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Part, ...]:
 
 
 def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
-    """A member that was put out while it was away cannot know it from its ledger: it goes by what its peers say, more of them than may lie."""
+    """Return a component that stops the node when more than f peers report that it was removed from
+    the validator set.
+
+    A validator that was removed while offline cannot learn this from its own ledger.
+    """
 
     async def look() -> None:
         while True:
@@ -446,7 +475,7 @@ def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
             members = ledger.members
             say_so = sum(1 for peer in links.put_out_by if peer in members)
             if config.id in members and say_so > len(members) - members.quorum:
-                raise OperationalError(f"{say_so} members say that {put_out(config)}")
+                raise OperationalError(f"{say_so} validators report that {put_out(config)}")
 
     looking: list[asyncio.Task[None]] = []
 
@@ -463,7 +492,9 @@ def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
 def _pruning(
     config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
 ) -> tuple[Part, ...]:
-    """Old blocks leave for the archive that the configuration names, under whatever key opens the data at that moment."""
+    """Return the pruning component if an archive is configured. Archive files are encrypted with
+    the store's current key.
+    """
     folder = config.storage.archive
     if folder is None:
         return ()

@@ -1,7 +1,7 @@
-"""One node's configuration: one frozen dataclass from one TOML file, each field with its unit, default and reason.
+"""A node's configuration: a frozen dataclass loaded from one TOML file.
 
-Unknown fields are errors, and `validate` returns all errors at once. Paths are relative to the file. What the whole network
-must agree on is not here: that is the genesis document.
+Unknown fields are errors, and `validate` returns all errors together. Paths are relative to the
+file. Network-wide settings are in the genesis document.
 """
 
 import ipaddress
@@ -20,9 +20,9 @@ Verifiers = Literal["inline", "threads", "processes"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 
 PEERS_MAX: Final = 256
-"""Peers of one node: 64 members and as many observers several times over."""
+"""Maximum number of peers, with ample headroom for 64 validators and as many observers."""
 CONFIG_BYTES_MAX: Final = 1024 * 1024
-"""The file: 256 peers need about 60 kB."""
+"""Maximum size of the configuration file. 256 peers need about 60 kB."""
 
 
 _SERVICE: Final = re.compile(r"http://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+):[0-9]{1,5}/?")
@@ -30,7 +30,7 @@ _KEY_SOURCES: Final = ("file:", "env:", "pkcs11:")
 
 
 class ConfigError(Exception):
-    """The file is not a configuration; `errors` holds one sentence for each fault."""
+    """Raised when a configuration file is invalid. `errors` has one message per problem."""
 
     def __init__(self, path: Path, errors: list[str]) -> None:
         self.path = path
@@ -40,17 +40,23 @@ class ConfigError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PeerConfig:
-    """Another node. Its address is its operator's business, its key is in genesis (members) or here (observers)."""
+    """Connection settings for a peer. Its operator chooses its address. Its key is pinned in
+    genesis (validators) or here (observers).
+    """
 
     id: int
-    """u16; a member's id in genesis, or the number that the network gave to an observer."""
+    """The peer's node id (u16): a validator's id from genesis, or the id assigned to an
+    observer.
+    """
     name: str
     tls_key_hash: str
-    """64 hex digits: SHA-256 of its TLS key's SubjectPublicKeyInfo."""
+    """SHA-256 of the peer's TLS SubjectPublicKeyInfo, as 64 hex digits."""
     certificate: Path
-    """Its certificate file, which the TLS layer trusts alone; only the key in it counts."""
+    """The peer's certificate file, the only one that TLS trusts for it. Only its public key
+    matters.
+    """
     host: str = ""
-    """Empty: it dials us (an observer), we do not dial it."""
+    """The peer's host. Empty for a peer that only connects to this node, such as an observer."""
     port: int = 0
     """TCP port; 0 when `host` is empty."""
     role: Role = "member"
@@ -58,111 +64,151 @@ class PeerConfig:
 
 @dataclass(frozen=True, slots=True)
 class StorageConfig:
-    """How the data folder is kept from whoever steals the disk. Keys are named, never written here."""
+    """Settings for encryption at rest and archiving. Keys are referenced by source and never stored
+    here.
+    """
 
     key: str = ""
-    """`file:PATH`, `env:NAME` or `pkcs11:…` of the key that opens the data; empty: the data is not sealed."""
+    """Source of the key-encryption key: `file:PATH`, `env:NAME` or `pkcs11:…`. Empty means no
+    encryption.
+    """
     new_key: str = ""
-    """The key that `tallystick node rekey` goes over to; once it has, it may take the place of `key`."""
+    """The key that `tallystick node rekey` rotates to. After the rotation, it can replace `key`."""
     archive: Path | None = None
-    """The folder that old blocks leave for while the node runs, sealed under the same key; None: everything stays."""
+    """Folder to which the running node moves old blocks, encrypted with the same key. None disables
+    pruning.
+    """
     keep_days: int = 7
-    """Blocks of so many days stay in any case, for clients and members that come back late; all stay while their ids are reserved."""
+    """Minimum days to keep blocks, for clients and validators that return after an outage. Blocks
+    with reserved ids are always kept.
+    """
 
     @property
     def sources(self) -> tuple[str, ...]:
-        """The keys that may open the data; none: it is not sealed."""
+        """The configured key sources. Empty if the data is not encrypted."""
         return tuple(source for source in (self.key, self.new_key) if source)
 
     def wrong(self) -> Iterator[str]:
-        """What is wrong with it, one sentence each."""
+        """Yield a message for each invalid storage setting."""
         for name, source in (("key", self.key), ("new_key", self.new_key)):
             if source and not source.startswith(_KEY_SOURCES):
-                yield f"storage.{name} is {source!r}: wants file:PATH, env:NAME or pkcs11:…"
+                yield f"storage.{name} is {source!r}; expected file:PATH, env:NAME or pkcs11:…"
         if self.new_key and not self.key:
-            yield "storage.new_key is set and storage.key is not"
+            yield "storage.new_key requires storage.key to be set"
         if not 0 <= self.keep_days <= 36_500:
-            yield f"storage.keep_days is {self.keep_days}, not within 0 to 36500"
+            yield f"storage.keep_days is {self.keep_days}; it must be between 0 and 36500"
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """What one process needs to know of itself and its neighbours."""
+    """The settings of one node process, including its peers."""
 
     id: int
-    """This node's number (u16)."""
+    """This node's id (u16)."""
     name: str
-    """For people; in logs and status."""
+    """Display name used in logs and status output."""
     genesis: Path
     tls_key: Path
-    """PEM; of this node alone, 0600."""
+    """This node's private TLS key (PEM, mode 0600). Do not share it between nodes."""
     tls_certificate: Path
-    """PEM, self-signed."""
+    """This node's self-signed TLS certificate (PEM)."""
     data: Path
-    """Folder of the database. On a disk whose fsync tells the truth."""
+    """The database folder. It must be on a disk that honors fsync."""
 
     role: Role = "member"
     vote_key: Path | None = None
-    """Ed25519, PEM (PKCS#8, not encrypted), mode 0600; members only."""
+    """The Ed25519 vote key (unencrypted PKCS#8 PEM, mode 0600). Validators only."""
     checkpoint_key: Path | None = None
-    """BLS12-381, a heading and the secret in hex, mode 0600; members only, where genesis lists checkpoint keys."""
+    """The BLS12-381 checkpoint key file (mode 0600). Validators only, and only if genesis lists
+    checkpoint keys.
+    """
     guard: Path | None = None
-    """The double-sign guard's record, kept beside the key; members only."""
+    """The double-sign guard file, stored next to the vote key. Validators only."""
     joining: bool = False
-    """True: genesis does not know this id, neither as a member's nor as a spare; follow blocks until an epoch names it."""
+    """True if genesis lists this id neither as a validator nor as a spare. The node follows blocks
+    until an epoch adds it.
+    """
     storage: StorageConfig = StorageConfig()
-    """The key of the data folder; without one the data lies there in clear, which is for tests only."""
+    """Encryption and archive settings. Without a key the data is unencrypted, which is suitable
+    only for tests.
+    """
     peers: tuple[PeerConfig, ...] = ()
     peer_host: str = "127.0.0.1"
-    """Address to listen on for other nodes; `::`: all, of both families. Loopback until an operator says otherwise. Unused by observers."""
+    """Listen address for peers, loopback by default. `::` means all IPv4 and IPv6 addresses. Unused
+    by observers.
+    """
     peer_port: int = 0
-    """0: do not listen (observers)."""
+    """Listen port for peers. 0 disables listening, as on observers."""
     api_host: str = "127.0.0.1"
-    """Address to listen on for clients. Loopback until an operator says otherwise."""
+    """Listen address for API clients, loopback by default."""
     api_port: int = 0
-    """0: the operating system chooses, which is for tests only."""
+    """Listen port for API clients. 0 lets the operating system choose, which is suitable only for
+    tests.
+    """
 
     jwks: Path | None = None
-    """Public keys of the token issuer; None: no tokens are taken."""
+    """JWKS file with the identity provider's public keys, or None to accept no tokens from such a
+    file.
+    """
     issuers: Path | None = None
-    """TOML list of token issuers that are asked for their keys, and what each may give; None: none."""
+    """Optional TOML list of identity providers to fetch keys from, with the permissions that each
+    may grant.
+    """
     principals: Path | None = None
-    """TOML list of client certificates and what their owners may do; None: none."""
+    """Optional TOML list of client certificates and their permissions."""
     requests_per_s: int = 2_000
-    """Requests of one principal per second: above what one connection can send, below what two cores can answer."""
+    """Requests per second per principal. The default is more than one connection can send and less
+    than two cores can serve.
+    """
     transactions_per_s: int = 20_000
-    """Transactions of one principal per second: three times what a network settles on two cores, so bursts pass."""
+    """Transactions per second per principal. The default is three times a network's throughput on
+    two cores, to allow bursts.
+    """
     participant_transactions_per_s: int = 20_000
-    """The same of all principals of one participant together."""
+    """Transactions per second across all principals of one participant."""
     bank_requests_per_s: int = 0
-    """Requests of all principals of one bank per second, at any route; 0: no limit beside that of each principal."""
+    """Requests per second across all principals and routes of one bank. 0 leaves only the
+    per-principal limit.
+    """
     route_requests_per_s: str = ""
-    """The same for single routes, as in `submit=500, receipt=50`."""
+    """Per-bank request limits for individual routes, such as `submit=500, receipt=50`."""
     limits_store: str = ""
-    """`redis://…` or `rediss://…`: the Redis through which several gateways share all of these quotas; empty: each counts by itself."""
+    """`redis://…` or `rediss://…` URL through which several nodes share these rate limits. Empty
+    means that each counts locally.
+    """
     score_service: str = ""
-    """`http://HOST:PORT` of the bank's fraud service, asked before a payment that may wait is ordered; empty: nobody is asked."""
+    """`http://HOST:PORT` of the bank's fraud service, which scores holdable payments before they
+    are ordered. Empty disables scoring.
+    """
     metrics_open_on_loopback: bool = False
-    """True: /metrics needs no token from this machine, for a scraper beside the node."""
+    """If True, /metrics needs no token on loopback, for a scraper on the same machine."""
 
     verifiers: Verifiers = "inline"
-    """Where signatures are checked: inline wins on two cores, processes from about four."""
+    """Where signatures are verified. Inline is fastest on two cores, and processes on about four or
+    more.
+    """
     verifier_count: int = 1
-    """Threads or processes; ignored when inline."""
+    """Number of verifier threads or processes. Ignored when inline."""
     ready_lag_ms: int = 10_000
-    """Age of the newest block up to which the node is ready: ten idle blocks of the default second."""
+    """Maximum age of the latest block for the node to report ready. The default equals ten idle
+    block intervals.
+    """
     observer_lag_alarm_ms: int = 30_000
-    """Age of the newest block above which an observer logs a warning."""
+    """Age of the latest block above which an observer logs a warning."""
     log_level: LogLevel = "info"
-    """Least urgent lines that are written: info has a few lines per connection and view, and one for each request that
-    submits."""
+    """Minimum level to log. `info` logs a few lines per connection and view, and one per submission
+    request.
+    """
 
     source: Path = field(default=Path(), compare=False)
-    """The file it was read from."""
+    """The path from which this configuration was loaded."""
 
     def validate(self, files: bool = True) -> list[str]:
-        """All that is wrong, one sentence each; empty if a node may start. Reads nothing but whether files exist, if `files`. Peers'
-        certificates are not among them: without one, that peer alone is not connected."""
+        """Return a message for each configuration error, or an empty list if the node can start.
+
+        If `files` is True, also check that the referenced files exist. Peer certificates are not
+        checked, because a missing one only prevents connecting to that peer.
+        """
         return [
             *self._wrong_numbers(),
             *self._wrong_role(),
@@ -188,48 +234,57 @@ class NodeConfig:
         ):
             value = getattr(self, name)
             if not low <= value <= high:
-                yield f"{name} is {value}, not within {low} to {high}"
+                yield f"{name} is {value}; it must be between {low} and {high}"
         for name in ("peer_host", "api_host"):
             if not _is_address(getattr(self, name)):
-                yield f"{name} is {getattr(self, name)!r}: wants an IP address to listen on, or localhost"
+                yield (
+                    f"{name} is {getattr(self, name)!r}; expected an IP address to listen on, or "
+                    "localhost"
+                )
 
         if self.score_service and not _SERVICE.fullmatch(self.score_service):
-            yield f"score_service is {self.score_service!r}: wants http://HOST:PORT"
+            yield f"score_service is {self.score_service!r}; expected http://HOST:PORT"
 
     def _wrong_role(self) -> Iterator[str]:
         if (self.role == "observer") != (self.id >= OBSERVER_ID_MIN):
-            yield f"id {self.id} is not {self.role}'s: observers have ids from {OBSERVER_ID_MIN} on"
+            yield (
+                f"id {self.id} is not valid for role {self.role}: observer ids start at "
+                f"{OBSERVER_ID_MIN} and validator ids are lower"
+            )
         if self.role == "observer":
             for name in ("vote_key", "guard", "checkpoint_key"):
                 if getattr(self, name) is not None:
-                    yield f"{name} is set: an observer holds no voting key"
+                    yield f"{name} must not be set for an observer"
             if self.peer_port:
-                yield "peer_port is set: an observer only dials, it does not listen for nodes"
+                yield (
+                    "peer_port must not be set for an observer, which only makes outgoing peer "
+                    "connections"
+                )
             if not any(peer.host for peer in self.peers):
-                yield "peers: an observer needs at least one node to dial"
+                yield "peers: an observer needs at least one peer with a host to connect to"
             return
         for name in ("vote_key", "guard"):
             if getattr(self, name) is None:
-                yield f"{name} is missing: a member votes"
+                yield f"{name} is missing; it is required for a validator"
         if self.peer_port and self.peer_port == self.api_port:
             yield f"peer_port and api_port are both {self.peer_port}"
 
     def _wrong_peers(self) -> Iterator[str]:
         if len(self.peers) > PEERS_MAX:
-            yield f"peers: {len(self.peers)} are listed, at most {PEERS_MAX} are used"
+            yield f"peers: {len(self.peers)} are listed, but the limit is {PEERS_MAX}"
         ids = [peer.id for peer in self.peers]
         if len(set(ids)) != len(ids):
-            yield "peers: an id stands twice"
+            yield "peers: an id is listed more than once"
         for peer in self.peers:
             where = f"peer {peer.id} ({peer.name})"
             if peer.id == self.id:
                 yield f"{where}: has this node's own id"
             if not 0 <= peer.id <= 2**16 - 1:
-                yield f"{where}: its id is not within 0 to 65535"
+                yield f"{where}: id must be between 0 and 65535"
             if not _is_hash(peer.tls_key_hash):
-                yield f"{where}: tls_key_hash is not 64 hex digits"
+                yield f"{where}: tls_key_hash must be 64 hex digits"
             if bool(peer.host) != bool(peer.port) or not 0 <= peer.port <= 65_535:
-                yield f"{where}: wants host and port, or neither"
+                yield f"{where}: set both host and a valid port, or neither"
 
     def _missing_files(self) -> Iterator[str]:
         wanted: list[tuple[str, Path | None]] = [
@@ -245,13 +300,15 @@ class NodeConfig:
         for name, path in wanted:
             try:
                 if path is not None and not path.is_file():
-                    yield f"{name}: there is no file {path}"
-            except PermissionError as error:  # of a folder that this user may not enter
+                    yield f"{name}: file not found: {path}"
+            except PermissionError as error:  # a parent folder is not accessible
                 yield f"{name}: {path}: {error.strerror}"
 
 
 def load_config(path: Path, *, files: bool = True) -> NodeConfig:
-    """The configuration in `path`, or `ConfigError` with every fault that was found. `files` False: those that it names may be gone."""
+    """Load and validate the configuration in `path`. Raises `ConfigError` with all problems found.
+    If `files` is False, referenced files need not exist.
+    """
     try:
         data = path.read_bytes()
     except OSError as error:
@@ -261,7 +318,7 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
     try:
         document = tomllib.loads(text_of(data))
     except ValueError as error:
-        raise ConfigError(path, [f"is not TOML: {toml_fault(error)}"]) from None
+        raise ConfigError(path, [f"is not valid TOML: {toml_fault(error)}"]) from None
     errors: list[str] = []
     values = _values(NodeConfig, document, path.parent, "", errors)
     if errors:
@@ -273,25 +330,31 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
 
 
 def text_of(data: bytes) -> str:
-    """A text file as editors save it: UTF-8 with or without a byte-order mark, or what Windows calls Unicode. `ValueError` if it is neither."""
+    """Decode a text file as UTF-8, with or without a byte order mark, or as UTF-16 with one. Raises
+    `ValueError` for other encodings.
+    """
     if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return data.decode("utf-16")
     return data.decode("utf-8-sig")
 
 
 def toml_fault(error: ValueError) -> str:
-    """What is wrong with a text that is not TOML, in words for people who have pasted a line below one that sets the same."""
+    """Return the message of a TOML parse error, with clearer wording for a duplicate setting."""
     said = str(error)
     if said.startswith("Cannot overwrite a value"):
-        return said.replace("Cannot overwrite a value", "a setting stands there twice", 1)
+        return said.replace("Cannot overwrite a value", "a setting is defined twice", 1)
     return said
 
 
 def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
-    """What differs, as (what a running node takes over, settings that count from the next start on)."""
+    """Compare two configurations and return (changes applied at runtime, changes that need a
+    restart).
+    """
     old, new = ({peer.id: peer for peer in each.peers} for each in (before, now))
-    taken = [f"peer {id_} ({new[id_].name}) is new" for id_ in sorted(new.keys() - old.keys())]
-    taken += [f"peer {id_} ({old[id_].name}) is gone" for id_ in sorted(old.keys() - new.keys())]
+    taken = [f"peer {id_} ({new[id_].name}) was added" for id_ in sorted(new.keys() - old.keys())]
+    taken += [
+        f"peer {id_} ({old[id_].name}) was removed" for id_ in sorted(old.keys() - new.keys())
+    ]
     for id_ in sorted(new.keys() & old.keys()):
         taken += [
             f"peer {id_} ({new[id_].name}): {entry.name}"
@@ -316,7 +379,7 @@ def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
 
 _TAKEN_OVER: Final = ("tls_key", "tls_certificate", "log_level")
 _KEYS_OF_DATA: Final = ("key", "new_key")
-"""`tallystick node rekey` asks for these."""
+"""Storage settings that `tallystick node rekey` applies."""
 
 
 def _values(
@@ -326,7 +389,9 @@ def _values(
     where: str,
     errors: list[str],
 ) -> dict[str, Any]:
-    """The document's values by the dataclass's types; faults are appended to `errors`."""
+    """Convert a TOML table to the field types of a dataclass, appending any problems to
+    `errors`.
+    """
     hints = get_type_hints(type_)
     known = {entry.name: entry for entry in fields(type_) if entry.name != "source"}
     errors += [
@@ -342,18 +407,20 @@ def _values(
 
 
 def _misplaced(name: str, where: str) -> str:
-    """Why there is no such setting here: TOML counts a line to the last [table] above it, which people who add one at the end overlook."""
+    """Explain an unknown setting. A common cause is a line appended to the file, which TOML assigns
+    to the last [table] above it.
+    """
     if where and any(entry.name == name for entry in fields(NodeConfig)):
         table = "[storage]" if where.startswith("storage") else "[[peers]]"
         return (
-            f"is a setting of the node, and TOML counts it to {table}, the last table above it: "
-            "move it up, before the first line in brackets"
+            f"is a top-level setting, but it appears inside {table}: move it above the first "
+            "table header"
         )
     if not where.startswith("storage") and any(
         entry.name == name for entry in fields(StorageConfig)
     ):
-        return "belongs below the line [storage]"
-    return "there is no such setting"
+        return "belongs in the [storage] table"
+    return "unknown setting"
 
 
 def _value(hint: Any, value: object, folder: Path, where: str, errors: list[str]) -> Any:
@@ -361,26 +428,26 @@ def _value(hint: Any, value: object, folder: Path, where: str, errors: list[str]
         return _peers(value, folder, where, errors)
     if hint is StorageConfig:
         if not isinstance(value, dict):
-            errors.append(f"{where}: wants a [storage] table")
+            errors.append(f"{where}: expected a [storage] table")
             return StorageConfig()
         return StorageConfig(**_values(StorageConfig, value, folder, f"{where}.", errors))
     if get_origin(hint) is Literal:
         if value not in get_args(hint):
-            errors.append(f"{where}: is {value!r}, not one of {', '.join(get_args(hint))}")
+            errors.append(f"{where}: is {value!r}, expected one of {', '.join(get_args(hint))}")
         return value
     if hint in (Path, Path | None):
         if isinstance(value, str) and value:
             return folder / value
-        errors.append(f"{where}: wants a path in quotes")
+        errors.append(f"{where}: expected a quoted path")
         return Path()
     if type(value) is not hint:
-        errors.append(f"{where}: is {value!r}, wants {_WORDS[hint]}")
+        errors.append(f"{where}: is {value!r}, expected {_WORDS[hint]}")
     return value
 
 
 def _peers(value: object, folder: Path, where: str, errors: list[str]) -> tuple[PeerConfig, ...]:
     if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
-        errors.append(f"{where}: wants [[peers]] tables")
+        errors.append(f"{where}: expected [[peers]] tables")
         return ()
     before = len(errors)
     found = [
@@ -391,8 +458,8 @@ def _peers(value: object, folder: Path, where: str, errors: list[str]) -> tuple[
 
 
 _WORDS: Final[Mapping[Any, str]] = {
-    int: "a whole number",
-    str: "text in quotes",
+    int: "an integer",
+    str: "a quoted string",
     bool: "true or false",
 }
 

@@ -1,8 +1,9 @@
-"""What is checked before a node starts: the files against genesis, and the keys against the members of the present epoch.
+"""Startup checks that compare a node's files with genesis and its keys with the current validator
+set.
 
-Decided here: which mistakes end the start, so that a wrong file is a sentence and not a strange night. Every function raises
-`OperationalError`, which says what is wrong and with which file. Not here: how the parts are joined (`node.compose`), a
-configuration's own faults (`node.config`).
+They turn a wrong file into a clear startup error instead of a confusing failure later. Each check
+raises `OperationalError` with the problem and the file. `node.config` validates the configuration
+itself, and `node.compose` assembles the node.
 """
 
 import os
@@ -21,66 +22,78 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 
 START_BYTES_MIN: Final = 8 * 1024 * 1024
-"""LevelDB writes a new log of 4 MiB and its tables before the first block."""
+"""Free disk space required at startup. LevelDB writes a new 4 MiB log and its tables before the
+first block.
+"""
 
 
 def genesis_of(config: NodeConfig) -> Genesis:
-    """The network's genesis document, checked. `OperationalError` says what is wrong with it."""
+    """Load and validate the genesis document. Raises `OperationalError` if it is unreadable or
+    invalid.
+    """
     try:
         genesis = genesis_from_json(text_of(config.genesis.read_bytes()).encode())
     except (OSError, ValueError, Refused) as error:
         raise OperationalError(f"{config.genesis} cannot be used: {error}") from None
     if faults := validate_genesis(genesis):
-        raise OperationalError(f"{config.genesis} is not sound: {'; '.join(faults)}")
+        raise OperationalError(
+            f"{config.genesis} is not a valid genesis document: {'; '.join(faults)}"
+        )
     return genesis
 
 
 def checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSigner | None:
-    """Ours, if the members of this network sign checkpoints."""
+    """Load this node's checkpoint signer, or return None if the network does not use
+    checkpoints.
+    """
     if not genesis.checkpoint_keys:
         return None
     if config.checkpoint_key is None:
         raise OperationalError(
-            f"{config.source}: checkpoint_key is missing, and the members of this network have one each"
+            f"{config.source}: checkpoint_key is missing; this network requires one for each "
+            "validator"
         )
     return FileCheckpointSigner(config.checkpoint_key)
 
 
 def check_id(config: NodeConfig, genesis: Genesis) -> None:
-    """A number that genesis does not know is a mistake, unless the operator says that an epoch will name it."""
+    """Check that genesis lists this node's id as a validator or spare, unless `joining` is set."""
     known = [each.id for each in genesis.members] + [each.id for each in genesis.spares]
     if config.id not in known and not config.joining:
         raise OperationalError(
-            f"genesis lists no member {config.id}; this node may only observe, or join: joining = true"
+            f"genesis lists no validator {config.id}; run this node as an observer, or set "
+            "joining = true if it will be added later"
         )
 
 
 def check_standing(config: NodeConfig, ledger: Ledger) -> None:
-    """A member that was put out signs nothing and is connected by nobody, and would wait for ever."""
+    """Check that this validator has not been removed. A removed validator cannot sign or connect,
+    and would wait forever.
+    """
     if was_put_out(ledger, NodeId(config.id)):
         raise OperationalError(put_out(config))
 
 
 def put_out(config: NodeConfig) -> str:
-    """What it means, and what to do."""
+    """Return the error message for a validator that was removed from the network."""
     return (
-        f"{config.name} ({config.id}) is a member no more, and neither its id nor its keys can be one's again. "
-        "The bank comes back under a spare id, or as a new member"
+        f"{config.name} ({config.id}) was removed from the validator set, and its id and keys "
+        "cannot be reused. The bank must rejoin with a spare id or as a new member"
     )
 
 
 def certified_key(certificate: Path) -> bytes:
-    """The hash of the TLS key that our own certificate is for."""
+    """Return the hash of the public key in a TLS certificate file."""
     try:
         return spki_hash(certificate.read_bytes())
     except OSError as error:
         raise OperationalError(f"{certificate} cannot be used: {error.strerror}") from None
     except ValueError:
-        raise OperationalError(f"{certificate} holds no certificate") from None
+        raise OperationalError(f"{certificate} does not contain a valid certificate") from None
 
 
 def check_address(host: str, port: int) -> None:
-    """Nobody else listens there, and the machine has that address."""
+    """Check that this machine has the address `host` and that `port` is free."""
     if port == 0:
         return
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -91,27 +104,31 @@ def check_address(host: str, port: int) -> None:
 
 
 def check_writable(path: Path, what: str) -> None:
-    """A file or folder that is there may be written by this process's user, and one that is not may be made."""
+    """Check that the current user can write to `path`, or create it if it does not exist."""
     there = path
     while not there.exists():
         if there == there.parent:
             break
         there = there.parent
     if not os.access(there, os.W_OK | (os.X_OK if there.is_dir() else 0)):
-        raise OperationalError(f"{what} {path} may not be written by this user")
+        raise OperationalError(f"{what} {path} is not writable by this user")
 
 
 def check_room(folder: Path) -> None:
-    """The disk of a folder, which may not be there yet, has room for a node to begin."""
+    """Check that the disk for `folder` has enough free space to start a node. The folder need not
+    exist yet.
+    """
     there = next(each for each in (folder, *folder.parents) if each.exists())
     found = os.statvfs(there)
     free_bytes = found.f_bavail * found.f_frsize
     if free_bytes < START_BYTES_MIN:
-        raise OperationalError(f"the disk of {folder} is full: {free_bytes // 1024} kB are left")
+        raise OperationalError(f"the disk of {folder} is full: {free_bytes // 1024} kB free")
 
 
 def peers_of(config: NodeConfig) -> list[Peer]:
-    """The configured peers with their certificates. One whose file cannot be read says so, and is not connected."""
+    """Return the configured peers with their certificates. A peer whose certificate is unreadable
+    carries the error and is not connected.
+    """
     return [_peer(peer) for peer in config.peers]
 
 
@@ -121,7 +138,7 @@ def _peer(peer: PeerConfig) -> Peer:
         certificate = text_of(peer.certificate.read_bytes())
         spki_hash(certificate.encode())
     except (OSError, ValueError) as error:
-        why = getattr(error, "strerror", None) or "it holds none"
+        why = getattr(error, "strerror", None) or "the file contains no valid certificate"
         fault = f"the certificate of peer {peer.id} ({peer.name}), {peer.certificate}, cannot be read: {why}"
     key_hash = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
     return Peer(NodeId(peer.id), peer.name, key_hash, certificate, peer.host, peer.port, fault)
@@ -130,8 +147,12 @@ def _peer(peer: PeerConfig) -> Peer:
 def check_members(
     config: NodeConfig, ledger: Ledger, vote_key: bytes, checkpoint_key: bytes | None
 ) -> None:
-    """Our keys are those that the present epoch lists, and every other member is among our peers. Who waits for an epoch may know only
-    some members, of this one or a later: it follows blocks from whoever has them."""
+    """Check that this node's keys match the current epoch and that all other validators are
+    configured as peers.
+
+    A node that is waiting to be added may list only some validators, of this or a later epoch,
+    because it can follow blocks from any of them.
+    """
     epoch, votes = ledger.members.epoch, config.id in ledger.members
     source = f"epoch {epoch}" if epoch else "genesis"
     known = {peer.id for peer in config.peers}
@@ -147,11 +168,12 @@ def check_members(
                 )
             if certified_key(config.tls_certificate) != member.tls_key_hash:
                 raise OperationalError(
-                    f"{config.tls_certificate} is not the certificate of the key that {source} lists for {member.name}"
+                    f"{config.tls_certificate} does not match the TLS key that {source} lists "
+                    f"for {member.name}"
                 )
         elif member.id not in known:
             if not votes:
                 continue
             raise OperationalError(
-                f"{config.source} has no [[peers]] entry for member {member.name} ({member.id})"
+                f"{config.source} has no [[peers]] entry for validator {member.name} ({member.id})"
             )

@@ -1,1 +1,1 @@
-"""What a person must be called for: alarms as data, and the files by which Prometheus and Alertmanager know them."""
+"""Alert definitions, and generators for the Prometheus and Alertmanager configuration files."""

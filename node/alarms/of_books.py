@@ -1,4 +1,4 @@
-"""The alarms about the books. Payments settle without them."""
+"""Alerts for the books service. Payments continue to settle while it is down."""
 
 from typing import Final
 
@@ -10,88 +10,95 @@ BOOKS_ALARMS: Final = (
         Severity.TICKET,
         'up{tallystick="books"} == 0',
         60,
-        "{{ $labels.node }} do not answer",
-        "Nobody answers at {{ $labels.instance }}. Payments settle; history, statements, streams and webhooks stand still.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments still settle, but history, "
+        "statements, streams and webhooks are unavailable.",
     ),
     Alarm(
         "Web3DoorDown",
         Severity.TICKET,
         'up{tallystick="web3"} == 0',
         60,
-        "{{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. Ethereum's programs cannot pay or read there; everything else goes on.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Ethereum clients cannot pay or read through "
+        "it. Other services are unaffected.",
     ),
     Alarm(
         "BooksDatabaseDown",
         Severity.TICKET,
         "tallystick_books_up == 0",
         60,
-        "The database of {{ $labels.node }} does not answer",
-        "Questions are answered with 503. Nothing is lost: the books go on by themselves.",
+        "The database of {{ $labels.node }} is not responding",
+        "Requests fail with status 503. No data is lost, and the books service will resume "
+        "automatically.",
     ),
     Alarm(
         "BooksBehind",
         Severity.TICKET,
         "tallystick_books_block_age_seconds > 60",
         60,
-        "{{ $labels.node }} lag behind the ledger",
-        "Their newest block is {{ $value | humanizeDuration }} old.",
+        "{{ $labels.node }} is lagging behind the ledger",
+        "Its latest block is {{ $value | humanizeDuration }} old.",
     ),
     Alarm(
         "PaymentsLapse",
         Severity.TICKET,
         "tallystick_books_waiting_lapsing > 0",
         0,
-        "Payments wait for a decision, and lapse before the next working day",
-        "{{ $value }} payments wait for a person. `tallystick waiting list` names each bank's own, and until when.",
+        "Held payments will expire before the next working day",
+        "{{ $value }} payments are awaiting manual review. `tallystick waiting list` shows a "
+        "bank's held payments and their deadlines.",
     ),
     Alarm(
         "WebhooksGivenUp",
         Severity.TICKET,
         "tallystick_books_webhook_events_given_up > 0",
         0,
-        "{{ $labels.node }} have given up webhook events",
-        "{{ $value }} events did not arrive within three days, and nobody tries to send them any more.",
+        "{{ $labels.node }} has stopped retrying webhook events",
+        "{{ $value }} events could not be delivered within three days and will not be retried.",
     ),
     Alarm(
         "CacheSilent",
         Severity.TICKET,
         grown("tallystick_books_cache_errors_total"),
         600,
-        "{{ $labels.node }} cannot use their Redis",
-        "{{ $value | humanize }} times within ten minutes it did not answer as it should. The books answer from their database.",
+        "{{ $labels.node }} cannot use its Redis cache",
+        "{{ $value | humanize }} Redis requests failed in the last ten minutes. The books "
+        "service is reading from its database instead.",
     ),
     Alarm(
         "CacheForged",
         Severity.PAGE,
         grown("tallystick_books_cache_refused_total"),
         0,
-        "Somebody else writes into the Redis of {{ $labels.node }}",
-        "{{ $value | humanize }} entries within ten minutes were not written by these books. None was shown to anybody.",
+        "Unauthorized writes to the Redis cache of {{ $labels.node }}",
+        "{{ $value | humanize }} entries read in the last ten minutes were not written by "
+        "this books service. None was served to a client.",
     ),
     Alarm(
         "BooksDiffer",
         Severity.PAGE,
         'tallystick_books_open_alarms{kind="balance"} > 0',
         0,
-        "{{ $labels.node }} show another balance than the ledger",
-        "The certified state of {{ $value }} accounts says something else.",
+        "Balances in {{ $labels.node }} do not match the ledger",
+        "{{ $value }} accounts differ from the certified state.",
     ),
     Alarm(
         "TwoBlocks",
         Severity.PAGE,
         'tallystick_books_open_alarms{kind="two-blocks"} > 0',
         0,
-        "The members have certified two blocks at one height",
-        "{{ $labels.node }} hold both. More members lie than the network tolerates: stop paying.",
+        "The validators have certified two blocks at the same height",
+        "{{ $labels.node }} has both blocks. More validators are faulty than the network "
+        "tolerates. Stop sending payments.",
     ),
     Alarm(
         "HistoryGone",
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="history-gone"} > 0',
         0,
-        "No node has the blocks that {{ $labels.node }} need next",
-        "The books stand still until somebody gives them these blocks.",
+        "No node has the blocks that {{ $labels.node }} needs next",
+        "The books service cannot continue until an operator makes these blocks available.",
     ),
     Alarm(
         "PeopleKeysMismatch",

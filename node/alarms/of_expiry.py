@@ -1,6 +1,7 @@
-"""The alarms about what expires: 90, 30 and 7 days before, and once it has.
+"""Alerts for expiring certificates and tokens, at 90, 30 and 7 days before expiry and after it.
 
-A certificate lies at its own server and at others; it is one alarm, about the copy that ends first.
+Several servers may hold a copy of the same certificate. There is one alert, for the copy that
+expires first.
 """
 
 from itertools import pairwise
@@ -14,14 +15,16 @@ _SUMMARY: Final = "The {{ $labels.kind }} of {{ $labels.name }} expires within %
 
 
 def _expires(days: int, next_days: int) -> Alarm:
-    """The alarm for what has so many days left, and more than the next alarm's."""
+    """Return the alert for credentials that expire in at most `days` but more than `next_days`
+    days.
+    """
     return Alarm(
         f"ExpiresIn{days}Days",
         Severity.TICKET,
         f"{next_days} * {DAY_S} < ({_ENDS} - time()) <= {days} * {DAY_S}",
         0,
         _SUMMARY % days,
-        "{{ $value | humanizeDuration }} are left.",
+        "It expires in {{ $value | humanizeDuration }}.",
         section="Expires",
     )
 
@@ -34,7 +37,7 @@ EXPIRY_ALARMS: Final = (
         f"time() - {_ENDS} >= 0",
         0,
         "The {{ $labels.kind }} of {{ $labels.name }} has expired",
-        "That was {{ $value | humanizeDuration }} ago.",
+        "It expired {{ $value | humanizeDuration }} ago.",
         section="Expires",
     ),
 )

@@ -1,4 +1,6 @@
-"""The alarms about the service that scores payments for fraud. Payments go on without it, as the ledger's rule for a missing score says."""
+"""Alerts for the fraud scoring service. While it is down, payments follow the ledger's rule for
+missing scores.
+"""
 
 from typing import Final
 
@@ -15,24 +17,24 @@ FRAUD_ALARMS: Final = (
         Severity.TICKET,
         'up{tallystick="fraud"} == 0',
         60,
-        "{{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. No payment gets a score meanwhile.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments are not being scored.",
     ),
     Alarm(
         "FraudNotReady",
         Severity.TICKET,
         "tallystick_fraud_ready == 0",
         300,
-        "{{ $labels.node }} gives no scores",
-        "Its /readyz says what it waits for. It goes on by itself.",
+        "{{ $labels.node }} is not ready to score payments",
+        "See its /readyz for the reason. It will resume automatically.",
     ),
     Alarm(
         "FraudBehind",
         Severity.TICKET,
         "tallystick_fraud_lag_seconds > 60",
         300,
-        "{{ $labels.node }} lags behind the books",
-        "It knows nothing of the payments of the last {{ $value | humanizeDuration }}.",
+        "{{ $labels.node }} is lagging behind the books service",
+        "It has not seen the payments of the last {{ $value | humanizeDuration }}.",
     ),
     Alarm(
         "FraudScoresDrift",
@@ -40,7 +42,8 @@ FRAUD_ALARMS: Final = (
         "tallystick_fraud_score_drift == 1",
         1_800,
         "The scores of {{ $labels.node }} have drifted",
-        "For half an hour far more payments have looked odd than should, so the limit on scores does not mean what it did.",
+        "For 30 minutes, far more payments than expected have scored as anomalous, so the "
+        "score threshold is no longer calibrated.",
     ),
     Alarm(
         "FraudFeaturesDrift",
@@ -48,22 +51,26 @@ FRAUD_ALARMS: Final = (
         "tallystick_fraud_feature_drift > 0",
         1_800,
         "The payments that {{ $labels.node }} scores have drifted",
-        "For half an hour they have differed from what the model knows. Features that have drifted: {{ $value }}.",
+        "For 30 minutes, payments have differed from the model's training data. Drifted "
+        "features: {{ $value }}.",
     ),
     Alarm(
         "FraudModelsFault",
         Severity.TICKET,
         "tallystick_fraud_models_fault == 1",
         60,
-        "{{ $labels.node }} cannot use its folder of models",
-        "A model or the file of decisions was tampered with, or cannot be read. The last good model goes on; the log names the file.",
+        "{{ $labels.node }} cannot use its models folder",
+        "A model or the decisions file is unreadable or has been tampered with. The last "
+        "valid model remains in use. See the log for the file name.",
     ),
     Alarm(
         "ScoresMissing",
         Severity.PAGE,
         f"({_MISSING} >= 10) / {_ASKED} > 0.1",
         300,
-        "Payments at {{ $labels.node }} go without scores",
-        "{{ $value | humanizePercentage }} of those that should have one got none within ten minutes. They wait for a person or pass unseen, as the rule says.",
+        "Payments at {{ $labels.node }} are missing fraud scores",
+        "{{ $value | humanizePercentage }} of the payments that needed a score in the last "
+        "ten minutes did not get one. Depending on the rule, they are held for review or pass "
+        "unchecked.",
     ),
 )

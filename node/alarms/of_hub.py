@@ -1,4 +1,6 @@
-"""The alarms about a bank's ISO 20022 hub. Without it that bank's payment system pays nothing, and other hubs cannot pay its customers."""
+"""Alerts for a bank's ISO 20022 gateway. While it is down, the bank's payment hub cannot send
+payments and other gateways cannot pay its customers.
+"""
 
 from typing import Final
 
@@ -10,15 +12,16 @@ HUB_ALARMS: Final = (
         Severity.PAGE,
         'up{tallystick="hub"} == 0',
         60,
-        "{{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. This bank's ISO 20022 messages are not paid, and other hubs' payments to it wait.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. This bank's ISO 20022 payments are not "
+        "being processed, and payments from other gateways are delayed.",
     ),
     Alarm(
         "MessagesWait",
         Severity.TICKET,
         "tallystick_iso_oldest_seconds > 3600",
         300,
-        "a message at {{ $labels.node }} has no final answer",
-        "The oldest one has waited for {{ $value | humanizeDuration }}.",
+        "A message at {{ $labels.node }} has no final status",
+        "The oldest pending message has been waiting for {{ $value | humanizeDuration }}.",
     ),
 )

@@ -1,7 +1,7 @@
-"""The alarms about members and observers.
+"""Alerts for validators and observers.
 
-Rules of thumb: a node that does not run says nothing, so `up` stands for it; what a lost node causes at the others is another alarm, which
-Alertmanager holds back (`files`).
+A stopped node exports no metrics, so it is detected through `up`. Its effects on other nodes raise
+separate alerts, which Alertmanager inhibits (`files`).
 """
 
 from typing import Final
@@ -14,24 +14,27 @@ NODE_ALARMS: Final = (
         Severity.PAGE,
         'up{tallystick="member"} == 0',
         30,
-        "{{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. The others settle on as long as a quorum of members runs.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments continue to settle as long as a "
+        "quorum of validators is running.",
     ),
     Alarm(
         "ObserverDown",
         Severity.TICKET,
         'up{tallystick="observer"} == 0',
         60,
-        "The observer {{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. Payments settle, but this observer checks none of them.",
+        "The observer {{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments still settle, but this observer is "
+        "not verifying them.",
     ),
     Alarm(
         "NothingSettles",
         Severity.PAGE,
         'min by (network) (tallystick_block_age_seconds{tallystick="member"}) > 10',
         20,
-        "Nothing settles in the network {{ $labels.network }}",
-        "The newest block of all members is {{ $value | humanizeDuration }} old. An idle network makes one each second.",
+        "No payments are settling in the network {{ $labels.network }}",
+        "The latest block on any validator is {{ $value | humanizeDuration }} old. Even an "
+        "idle network produces one block per second.",
     ),
     Alarm(
         "NodeHalted",
@@ -39,151 +42,160 @@ NODE_ALARMS: Final = (
         "tallystick_halted == 1",
         0,
         "{{ $labels.node }} has halted",
-        "It found something that cannot be, and signs nothing more. A person must read its diagnosis before it starts again.",
+        "It detected a fatal error and has stopped signing. Review its diagnostic bundle "
+        "before restarting it.",
     ),
     Alarm(
         "CutOff",
         Severity.PAGE,
         "tallystick_quorum_missing > 0",
         30,
-        "{{ $labels.node }} is cut off from a quorum",
-        "It lacks connections to {{ $value }} more members. It takes no payments.",
+        "{{ $labels.node }} cannot reach a quorum",
+        "It needs connections to {{ $value }} more validators and is not accepting payments.",
     ),
     Alarm(
         "MemberUnreachable",
         Severity.TICKET,
         "tallystick_members_down > 0",
         300,
-        "{{ $labels.node }} cannot reach every member",
-        "{{ $value }} members are not connected to it.",
+        "{{ $labels.node }} cannot reach all validators",
+        "{{ $value }} validators are not connected to it.",
     ),
     Alarm(
         "NodeNotReady",
         Severity.TICKET,
         "tallystick_ready == 0",
         300,
-        "{{ $labels.node }} runs, but takes no work",
-        "Its /readyz says why. Clients go to other nodes.",
+        "{{ $labels.node }} is running but not ready",
+        "See its /readyz for the reason. Clients fail over to other nodes.",
     ),
     Alarm(
         "NodeRestarts",
         Severity.TICKET,
         'changes(process_start_time_seconds{tallystick!=""}[1h]) > 2',
         0,
-        "{{ $labels.node }} starts again and again",
-        "It has started {{ $value }} times within an hour.",
+        "{{ $labels.node }} is restarting repeatedly",
+        "It has restarted {{ $value }} times in the last hour.",
     ),
     Alarm(
         "LeadersFail",
         Severity.TICKET,
         'max by (network) (delta(tallystick_view{tallystick="member"}[10m])) > 5',
         0,
-        "The network {{ $labels.network }} loses one leader after the other",
-        "The view has risen by {{ $value | humanize }} within ten minutes. Each time finality pauses for about a second.",
+        "The network {{ $labels.network }} is changing leaders repeatedly",
+        "The view number has increased by {{ $value | humanize }} in the last ten minutes. "
+        "Each change pauses finality for about a second.",
     ),
     Alarm(
         "MemberAccused",
         Severity.PAGE,
         "tallystick_members_accused > 0",
         0,
-        "{{ $labels.node }} holds evidence against a member",
-        "{{ $value }} members that vote have signed two statements that exclude each other.",
+        "{{ $labels.node }} has evidence of equivocation by a validator",
+        "{{ $value }} active validators have signed conflicting statements.",
     ),
     Alarm(
         "ClockWrong",
         Severity.PAGE,
         "tallystick_clock_trouble == 1",
         60,
-        "The clock of {{ $labels.node }} and the ledger's time are apart",
-        "The node may not vote for new blocks, or new payments may not settle. `tallystick why-stalled` says which.",
+        "The clock of {{ $labels.node }} differs from ledger time",
+        "The node may be unable to vote for new blocks, or new payments may not settle. Run "
+        "`tallystick why-stalled` for details.",
     ),
     Alarm(
         "DiskInTrouble",
         Severity.PAGE,
         "tallystick_disk_trouble == 1",
         60,
-        "The disk of {{ $labels.node }} is slow, full, or may not be written",
-        "A node whose disk is full halts at its next write. `tallystick why-stalled` says what is wrong.",
+        "The disk of {{ $labels.node }} is slow, full or not writable",
+        "A node with a full disk halts at its next write. Run `tallystick why-stalled` for "
+        "details.",
     ),
     Alarm(
         "DiskFillsUp",
         Severity.TICKET,
         "tallystick_disk_free_bytes < 5e9",
         300,
-        "The disk of {{ $labels.node }} fills up",
-        "{{ $value | humanize1024 }}B are free.",
+        "The disk of {{ $labels.node }} is filling up",
+        "Only {{ $value | humanize1024 }}B are free.",
     ),
     Alarm(
         "ConfigurationUnusable",
         Severity.TICKET,
         "tallystick_configuration_usable == 0",
         0,
-        "{{ $labels.node }} could not take over its configuration",
-        "It goes on with what it had. It would not start with the file as it is.",
+        "{{ $labels.node }} could not reload its configuration",
+        "It is still running with its previous settings, and would fail to restart with the "
+        "current file.",
     ),
     Alarm(
         "CredentialsUnusable",
         Severity.TICKET,
         "tallystick_credentials_usable == 0",
         0,
-        "{{ $labels.node }} cannot use its file {{ $labels.file }}",
-        "Who may speak to it is decided by an earlier version of that file. Whoever was removed since is still let in.",
+        "{{ $labels.node }} cannot load the file {{ $labels.file }}",
+        "An earlier version of the file still controls access. Clients removed since then are "
+        "still accepted.",
     ),
     Alarm(
         "IssuerSilent",
         Severity.TICKET,
         "tallystick_issuer_silent_seconds > 900",
         0,
-        "{{ $labels.node }} hears nothing from the token issuer {{ $labels.issuer }}",
-        "It has been silent for {{ $value | humanizeDuration }}. Its last keys count, and tokens work until they expire.",
+        "{{ $labels.node }} cannot reach the identity provider {{ $labels.issuer }}",
+        "The provider has not responded for {{ $value | humanizeDuration }}. Its cached keys "
+        "remain in use, and tokens work until they expire.",
     ),
     Alarm(
         "IssuerWithoutKeys",
         Severity.PAGE,
         "tallystick_issuer_keys == 0",
         120,
-        "{{ $labels.node }} knows no key of the token issuer {{ $labels.issuer }}",
-        "No token of that issuer is taken: its apps and people are turned away.",
+        "{{ $labels.node }} has no keys for the identity provider {{ $labels.issuer }}",
+        "All tokens from this provider are rejected, so its applications and users have no access.",
     ),
     Alarm(
         "PeerMisconfigured",
         Severity.TICKET,
         "tallystick_peers_misconfigured > 0",
         60,
-        "{{ $labels.node }} cannot connect a peer as it is configured",
-        "{{ $value }} peers have a certificate or a pinned key that does not hold.",
+        "{{ $labels.node }} has a misconfigured peer",
+        "{{ $value }} peers have an invalid certificate or pinned key.",
     ),
     Alarm(
         "PeerTalksGarbage",
         Severity.TICKET,
         grown("tallystick_peer_garbage_total"),
         0,
-        "{{ $labels.node }} hears garbage from member {{ $labels.peer }}",
-        "{{ $value | humanize }} frames within ten minutes could not be understood.",
+        "{{ $labels.node }} is receiving malformed messages from validator {{ $labels.peer }}",
+        "{{ $value | humanize }} frames could not be parsed in the last ten minutes.",
     ),
     Alarm(
         "ClientsTurnedAway",
         Severity.TICKET,
         'rate(tallystick_submitted_transactions_total{reason="OVERLOADED"}[5m]) > 0',
         300,
-        "{{ $labels.node }} is full and turns payments away",
-        "{{ $value | humanize }} payments a second are refused. Clients try them again.",
+        "{{ $labels.node }} is overloaded and is refusing payments",
+        "{{ $value | humanize }} payments per second are being refused. Clients retry them.",
     ),
     Alarm(
         "LimitsAlone",
         Severity.TICKET,
         "tallystick_limits_shared == 0",
         600,
-        "{{ $labels.node }} counts its limits alone",
-        "The Redis that limits_store names does not count: it is away, full or read-only, or refuses its user. The log says which.",
+        "{{ $labels.node }} is enforcing rate limits locally",
+        "The Redis server in limits_store is unreachable, full or read-only, or rejects the "
+        "login. See the log for the cause.",
     ),
     Alarm(
         "AnswersFail",
         Severity.TICKET,
         grown('tallystick_http_requests_total{status="500"}', by="network, node, route"),
         0,
-        "{{ $labels.node }} fails to answer {{ $labels.route }}",
-        "{{ $value | humanize }} answers within ten minutes had the status 500: an error of Tallystick.",
+        "{{ $labels.node }} is returning server errors for {{ $labels.route }}",
+        "{{ $value | humanize }} responses in the last ten minutes had status 500, which "
+        "indicates a bug in Tallystick.",
     ),
     Alarm(
         "LogLinesLost",
@@ -191,6 +203,7 @@ NODE_ALARMS: Final = (
         grown("tallystick_log_lines_dropped_total"),
         0,
         "The log of {{ $labels.node }} has gaps",
-        "{{ $value | humanize }} lines were lost within ten minutes. The node itself is not held up.",
+        "{{ $value | humanize }} lines were dropped in the last ten minutes. The node itself "
+        "is unaffected.",
     ),
 )

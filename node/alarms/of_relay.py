@@ -1,4 +1,6 @@
-"""The alarms about the relay, which publishes payments in Kafka. Payments settle without it, and no event is lost."""
+"""Alerts for the relay, which publishes payments to Kafka. While it is down, payments still settle
+and no events are lost.
+"""
 
 from typing import Final
 
@@ -10,23 +12,25 @@ RELAY_ALARMS: Final = (
         Severity.TICKET,
         'up{tallystick="relay"} == 0',
         60,
-        "{{ $labels.node }} does not answer",
-        "Nobody answers at {{ $labels.instance }}. Programs that follow the topic hear of no payments meanwhile.",
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Consumers of the topic are not receiving "
+        "payment events.",
     ),
     Alarm(
         "RelayWaits",
         Severity.TICKET,
         "tallystick_relay_publishes == 0",
         300,
-        "{{ $labels.node }} publishes nothing",
-        "Its /readyz says what it waits for. It goes on by itself.",
+        "{{ $labels.node }} is not publishing",
+        "See its /readyz for the reason. It will resume automatically.",
     ),
     Alarm(
         "RelayBehind",
         Severity.TICKET,
         "tallystick_relay_lag_seconds > 60",
         300,
-        "{{ $labels.node }} lags behind the books",
-        "The topic's newest event is {{ $value | humanizeDuration }} older than the books' newest block.",
+        "{{ $labels.node }} is lagging behind the books service",
+        "The topic's latest event is {{ $value | humanizeDuration }} older than the books "
+        "service's latest block.",
     ),
 )

@@ -1,6 +1,8 @@
-"""Writes a folder that Prometheus and Alertmanager run from, for the network that a network.json describes.
+"""Writes the Prometheus and Alertmanager configuration folder for the network described by a
+network.json file.
 
-The folder holds all that they need, so it may be copied to the machine that watches: the three files, each server's certificate, a token.
+The folder is self-contained (three configuration files, each server's certificate and a token), so
+it can be copied to the monitoring host.
 """
 
 import ipaddress
@@ -39,38 +41,45 @@ _URL: Final = re.compile(r"https?://[!-~]+")
 
 @dataclass(frozen=True, slots=True)
 class Wishes:
-    """What the network's file does not say."""
+    """Monitoring options that are not part of network.json."""
 
     token: Path | None = None
-    """A token that may read `/metrics`; None: they are open to whoever asks from the same machine."""
+    """File with a token that may read `/metrics`, or None if metrics are open on loopback."""
     webhook: str = ""
-    """Where Alertmanager posts alarms; empty: nowhere yet."""
+    """URL to which Alertmanager posts alerts. Empty if there is none yet."""
     alertmanager: str = "127.0.0.1:9093"
     relays: tuple[str, ...] = ()
-    """HOST:PORT of each relay's own address, for which network.json has no place."""
+    """HOST:PORT of each relay. Relays are not listed in network.json."""
     doors: tuple[str, ...] = ()
-    """HOST:PORT of each `tallystick web3 run`, which has the certificate of the books beside it."""
+    """HOST:PORT of each `tallystick web3 run` server, which uses the books service's
+    certificate.
+    """
     hubs: tuple[str, ...] = ()
-    """HOST:PORT of each `tallystick iso run`, which has that certificate, too."""
+    """HOST:PORT of each `tallystick iso run` server, which also uses the books service's
+    certificate.
+    """
     only: tuple[str, ...] = ()
-    """Names of the servers to watch; empty: all."""
+    """Names of the servers to monitor. Empty means all."""
     manual: str = MANUAL
-    """Where the manual of alarms is found by those who are called."""
+    """Location of the alert runbook for on-call operators."""
     haste: int = 1
-    """Divides all times, for trying out."""
+    """Divisor for all intervals, to speed up testing."""
     frauds: tuple[str, ...] = ()
     """HOST:PORT of each `tallystick fraud run`."""
 
 
 def token_beside(network: Path) -> Path | None:
-    """The token that `network init` has made for Prometheus; earlier releases made one for the regulator only. None if there is neither."""
+    """Return the path of the token that `network init` created for Prometheus, or None. Falls back
+    to the regulator's token, the only one that earlier releases created.
+    """
     tokens = (network / "tokens" / f"{name}.jwt" for name in ("prometheus", "regulator"))
     return next((path for path in tokens if path.is_file()), None)
 
 
 def write_alarms(network: Path, folder: Path, wishes: Wishes = Wishes()) -> tuple[Target, ...]:
-    """Write the folder, and return what is watched. A file alertmanager.yml that is there stays as it is. `OperationalError` or `OSError`
-    say what is wrong."""
+    """Write the monitoring configuration folder and return the scrape targets. An existing
+    alertmanager.yml is not overwritten. Raises `OperationalError` or `OSError` on failure.
+    """
     try:
         described = NetworkFile.load(network)
     except BadFile as error:
@@ -103,12 +112,12 @@ def write_alarms(network: Path, folder: Path, wishes: Wishes = Wishes()) -> tupl
     receivers = folder / "alertmanager.yml"
     if not receivers.exists():
         text = alertmanager_file(wishes.webhook, wishes.haste)
-        write_output(receivers, text.encode(), private=True)  # people write passwords into it
+        write_output(receivers, text.encode(), private=True)  # operators add passwords to it
     return watched.targets
 
 
 def _plain(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
-    """Yield the servers of a kind that speaks plain HTTP."""
+    """Yield a plain HTTP scrape target for each address."""
     for number, address in enumerate(addresses, start=1):
         yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
 
@@ -116,12 +125,13 @@ def _plain(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
 def _beside_books(
     kind: str, addresses: Iterable[str], targets: Iterable[Target]
 ) -> Iterator[Target]:
-    """Yield a target for each address of a server that shows the books' certificate."""
+    """Yield a scrape target for each server that presents the books service's certificate."""
     books = next((each for each in targets if each.kind == "books"), None)
     for number, address in enumerate(addresses, start=1):
         if books is None:
             raise OperationalError(
-                f"a {kind} server has the books' certificate, and no books are watched"
+                f"a {kind} server uses the books service's certificate, but no books service "
+                "is being monitored"
             )
         name = f"{kind}-{number}" if number > 1 else kind
         yield Target(kind, name, address, books.certificate, books.server_name)
@@ -133,23 +143,23 @@ def _check_addresses(wishes: Wishes) -> None:
         if not _ADDRESS.fullmatch(address):
             raise OperationalError(f"{address!r} is not HOST:PORT")
     if wishes.webhook and not _URL.fullmatch(wishes.webhook):
-        raise OperationalError(f"{wishes.webhook!r} is not an address that begins with http(s)://")
+        raise OperationalError(f"{wishes.webhook!r} is not a URL that starts with http(s)://")
 
 
 def _token_end(path: Path | None, token: bytes | None) -> int:
-    """When Prometheus's own token ends; 0 without one."""
+    """Return the expiry time of Prometheus's token, or 0 if there is no token."""
     if token is None:
         return 0
     try:
         return token_end(token)
     except ValueError:
         raise OperationalError(
-            f"{path} holds no token: `tallystick network token` makes one"
+            f"{path} does not contain a valid token: create one with `tallystick network token`"
         ) from None
 
 
 def _chosen(network: NetworkFile, only: Iterable[str]) -> Iterator[tuple[str, EndpointEntry]]:
-    """(kind, entry) of the servers that are to be watched."""
+    """Yield (kind, entry) for each server to monitor."""
     kinds = {
         "member": network.endpoints,
         "observer": network.observers,
@@ -159,17 +169,20 @@ def _chosen(network: NetworkFile, only: Iterable[str]) -> Iterator[tuple[str, En
     names = {entry.name for entries in kinds.values() for entry in entries}
     if unknown := sorted(wanted - names):
         raise OperationalError(
-            f"the network's file has no {unknown[0]}: it names {', '.join(sorted(names))}"
+            f"the network file has no server named {unknown[0]}; it lists "
+            f"{', '.join(sorted(names))}"
         )
     for kind, entries in kinds.items():
         yield from ((kind, entry) for entry in entries if not wanted or entry.name in wanted)
 
 
 def _certificate(folder: Path, entry: EndpointEntry) -> bytes:
-    """The server's certificate in PEM, held to the key that the network's file pins."""
+    """Return a server's PEM certificate, after verifying it against the key pinned in the network
+    file.
+    """
     if not entry.certificate:
         raise OperationalError(
-            f"the network's file names no certificate of {entry.name}, and Prometheus must know it"
+            f"the network file lists no certificate for {entry.name}, which Prometheus requires"
         )
     path = folder / entry.certificate
     with path.open("rb") as file:
@@ -180,7 +193,7 @@ def _certificate(folder: Path, entry: EndpointEntry) -> bytes:
         raise OperationalError(f"{path} is not a certificate: {error}") from None
     if pin != entry.pin:
         raise OperationalError(
-            f"{path} holds another key than the network's file pins for {entry.name}"
+            f"the key in {path} does not match the key pinned for {entry.name} in the network file"
         )
     return found
 
@@ -195,7 +208,9 @@ def _target(kind: str, entry: EndpointEntry, certificate: bytes) -> Target:
 
 
 def _server_name(name: str, host: str, certificate: bytes) -> str:
-    """A name that the certificate has: that of the address, if it is there. Any other does as well, since no other certificate is believed."""
+    """Choose the TLS server name: the URL's host if the certificate lists it, and otherwise the
+    certificate's first name. Any name is safe, because only this certificate is trusted.
+    """
     found = x509.load_pem_x509_certificate(certificate)
     try:
         listed = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -205,8 +220,9 @@ def _server_name(name: str, host: str, certificate: bytes) -> str:
     names = [*listed.get_values_for_type(x509.DNSName), *addresses]
     if not names:
         raise OperationalError(
-            f"the certificate of {name} has no subjectAltName, without which Prometheus refuses it: make a new one for the same key"
+            f"the certificate of {name} has no subjectAltName, which Prometheus requires: "
+            "create a new certificate for the same key"
         )
     with suppress(ValueError):
-        host = str(ipaddress.ip_address(host))  # an IPv6 address in its usual form
+        host = str(ipaddress.ip_address(host))  # normalizes IPv6 addresses
     return host if host in names else names[0]

@@ -1,4 +1,6 @@
-"""Writes plain values as YAML: mappings, lists, texts, numbers. Every text is quoted, so none means anything else to its reader."""
+"""Minimal YAML writer for mappings, lists, strings and numbers. All strings are quoted to avoid
+implicit type conversion.
+"""
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,7 +10,7 @@ Value: TypeAlias = "Mapping[str, Value] | Sequence[Value] | str | int | float | 
 
 
 def to_yaml(value: Value) -> str:
-    """Return the document, which ends with a new line. Its keys must be plain words."""
+    """Serialize `value` as a YAML document with a trailing newline. Keys must be plain words."""
     return "\n".join(_lines(value)) + "\n"
 
 
@@ -29,13 +31,19 @@ def _lines(value: Value) -> Iterator[str]:
 
 
 def _is_short(value: Value) -> bool:
-    """Whether it stands on its key's line: everything but a filled mapping or list."""
+    """Return whether `value` is written on the same line as its key, which is true for all but
+    non-empty mappings and lists.
+    """
     return not isinstance(value, Mapping | Sequence) or isinstance(value, str) or not value
 
 
 def _short(value: Value) -> str:
-    """A text in quotes: single ones around a text with double ones, such as PromQL, else JSON's, which YAML reads alike. Characters that
-    YAML wants escaped are; those beyond 16 bits stand as they are."""
+    """Format a scalar or empty collection as YAML.
+
+    Strings that contain double quotes, such as PromQL, get single quotes where possible; others use
+    JSON quoting, which is valid YAML. Non-printable characters are escaped, except those above
+    U+FFFF.
+    """
     if not isinstance(value, str):
         return json.dumps(value)
     if '"' in value and "'" not in value and "\\" not in value and value.isprintable():

@@ -1,2 +1,5 @@
-"""The regulator's node: `observer` follows every block and compares results, `app` serves the reading routes alone.
-It holds no key that votes or submits."""
+"""The observer node used by regulators. `observer` monitors the re-execution of every block, and
+`app` serves the read-only API.
+
+An observer has no key for voting or submitting transactions.
+"""

@@ -1,4 +1,6 @@
-"""The observer's HTTP interface: the reading routes, for those who may read everything; no route that submits exists."""
+"""The observer's HTTP API: read-only routes for clients with full read access, and no submission
+routes.
+"""
 
 from aiohttp import web
 
@@ -9,7 +11,9 @@ from tallystick.node.api.routes import observer_routes
 
 
 def make_observer_app(parts: ApiParts) -> web.Application:
-    """The application of an observer. `InvariantError` if it was given somebody who submits."""
-    invariant(parts.submitter is None, "an observer was given somebody who submits")
-    invariant(parts.audit is not None, "an observer without its findings")
+    """Create the observer's web application. Raises `InvariantError` if `parts` includes a
+    submitter.
+    """
+    invariant(parts.submitter is None, "an observer must not be given a transaction submitter")
+    invariant(parts.audit is not None, "an observer was created without an audit status provider")
     return make_app(parts, observer_routes())

@@ -1,8 +1,8 @@
-"""What an observer finds by following blocks and executing each again: how far it lags, and whether it ever differed.
+"""Reports an observer's lag, and any divergence found while re-executing blocks.
 
-The work is the core's (`node.core.follower`); here is its voice. A divergence is not an accident of this process: it stops
-following, keeps its diagnosis, and goes on answering readers with the last ledger on which it agreed, until somebody has
-looked and stops it. A failing disk ends the process as it ends a member's.
+`node.core.follower` does the re-execution. On a divergence, the observer stops following, keeps its
+diagnostic bundle, and continues to serve the last ledger state that it agreed with until an
+operator stops it. A disk failure exits the process, as it does on a validator.
 """
 
 import asyncio
@@ -15,13 +15,13 @@ import structlog
 from tallystick.network.background import in_background
 
 LOOK_SECONDS = 1.0
-"""How often the lag is looked at: an idle network makes a block a second."""
+"""Interval between lag checks. An idle network produces one block per second."""
 
 _log = structlog.get_logger("observer")
 
 
 class FollowingStatus(Protocol):
-    """What is read of the follower's status."""
+    """The fields of the follower's status that the observer reads."""
 
     @property
     def height(self) -> int: ...
@@ -31,13 +31,13 @@ class FollowingStatus(Protocol):
     def blocks_executed(self) -> int: ...
     @property
     def halted(self) -> str | None:
-        """Why its own execution and the certified blocks do not go together."""
+        """A description of how local execution diverged from the certified blocks, or None."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """`node.api.ports.AuditView`."""
+    """The observer's lag, progress and divergence status. Implements `node.api.ports.AuditView`."""
 
     lag_ms: int
     blocks_executed: int
@@ -45,12 +45,14 @@ class Findings:
 
 
 class Observer:
-    """Reads the follower; tells readers and the log."""
+    """Monitors the follower and reports its lag and divergence to the API and the log."""
 
     def __init__(
         self, status: Callable[[], FollowingStatus], clock: Callable[[], int], lag_alarm_ms: int
     ) -> None:
-        """`status`: the follower's own, so that `halted` is a divergence and nothing else."""
+        """Create the monitor. `status` must come directly from the follower, so that `halted` is
+        set only by a divergence.
+        """
         self._status = status
         self._clock = clock
         self._lag_alarm_ms = lag_alarm_ms
@@ -58,13 +60,13 @@ class Observer:
         self._looking: asyncio.Task[None] | None = None
 
     def findings(self) -> Findings:
-        """As of now."""
+        """Return the current lag, number of executed blocks and divergence, if any."""
         status = self._status()
         lag_ms = max(0, self._clock() - status.block_time_ms)
         return Findings(lag_ms, status.blocks_executed, status.halted)
 
     async def start(self) -> None:
-        """Look at the lag from now on."""
+        """Start monitoring the lag."""
         self._looking = in_background(self._look_for_ever(), "observer-lag")
 
     async def stop(self) -> None:
@@ -78,7 +80,7 @@ class Observer:
             await asyncio.sleep(LOOK_SECONDS)
 
     def look(self) -> None:
-        """Say once when the lag becomes too long, and once when it is over."""
+        """Check the lag, and log once when it exceeds the threshold and once when it recovers."""
         found = self.findings()
         lagging = found.lag_ms > self._lag_alarm_ms
         if lagging != self._lagging:
@@ -91,7 +93,9 @@ class Observer:
             )
 
     async def wait_beyond_repair(self, wait_halted: Callable[[], Awaitable[str]]) -> str:
-        """Why the process must end: a halt that is no divergence. A divergence is told and waited out."""
+        """Wait for a halt that must end the process, and return its reason. A divergence is logged
+        instead, and this call then never returns.
+        """
         sentence = await wait_halted()
         divergence = self.findings().divergence
         if divergence is None:

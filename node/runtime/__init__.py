@@ -1,5 +1,7 @@
-"""Runs a node: the one loop around `Replica.handle`, and the threads, timers, keys and logs that it needs.
+"""The node's runtime: the event loop around `Replica.handle`, with its threads, timers, keys and
+logs.
 
-Read in this order: `clock`, `driver` (inbox, handle, persist, release), `disk_writer`, `verifiers`, `signers`,
-`telemetry`, `diagnosis`, `supervisor`. Nothing here decides anything about money or votes.
+Suggested reading order: `clock`, `driver` (receive, handle, persist, send), `disk_writer`,
+`verifiers`, `signers`, `telemetry`, `diagnosis`, `supervisor`. This package contains no payment or
+consensus logic.
 """

@@ -1,23 +1,27 @@
-"""Wakes the callers that wait for the next final block. While nobody waits, a block costs nothing more."""
+"""Notifies callers that are waiting for the next final block. It has no cost when there are no
+waiters.
+"""
 
 import asyncio
 
 
 class Arrivals:
-    """One future that all waiting callers share. Call every method on the loop's thread."""
+    """Notifies waiters of the next final block through one shared future. Call all methods on the
+    event loop thread.
+    """
 
     def __init__(self) -> None:
         self._next: asyncio.Future[None] | None = None
-        """Done at the next final block; None while nobody waits."""
+        """Resolved at the next final block, or None if there are no waiters."""
 
     async def next(self) -> None:
-        """Return once a block has become final."""
+        """Wait until the next block becomes final."""
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
         await asyncio.shield(self._next)
 
     def wake(self) -> None:
-        """Wake all callers of `next`: a block has become final."""
+        """Wake all callers of `next` because a block has become final."""
         if self._next is not None:
             self._next.set_result(None)
             self._next = None

@@ -1,9 +1,9 @@
-"""Reads the node's checkpoint key (BLS12-381) from a text file that only its owner may read: a heading, and the secret
-in hex.
+"""The node's BLS12-381 checkpoint key, stored in an owner-only text file as a heading line and the
+secret in hex.
 
-Decided here: when a key file is refused, and that a sealed key never signs again. There is no guard beside it: a
-checkpoint says what the certified ledger says, and the core stores each statement before it is sent. Not here: what
-is signed (`node.core.sharing.checkpoints`).
+After `seal`, the signer never signs again. The key needs no double-sign guard, because a checkpoint
+only restates the certified ledger and the core persists each statement before sending it.
+`node.core.sharing.checkpoints` decides what is signed.
 """
 
 import os
@@ -25,44 +25,53 @@ class FileCheckpointSigner:
     """Signs checkpoints with a secret held in memory; implements `node.core.ports.CheckpointSigner`."""
 
     def __init__(self, path: Path) -> None:
-        """Load the key. `OperationalError` says what is wrong with the file and what to do."""
+        """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or
+        not private.
+        """
         self._key: bls.SecretKey | None = _load(path)
         self.public_key = self._key.public_key
-        """48 bytes, as in the genesis document or in the transaction that admitted the member."""
+        """The 48-byte public key, as listed in the genesis document or the transaction that added
+        the validator.
+        """
 
     def sign(self, message: bytes) -> bytes:
-        """Return the signature, 96 bytes. Raises `InvariantError` once sealed."""
+        """Sign `message` and return the 96-byte signature. Raises `InvariantError` after `seal`."""
         if self._key is None:
             raise InvariantError("a halted node was asked to sign a checkpoint")
         return self._key.sign(message)
 
     def seal(self) -> None:
-        """Forget the key: this process signs nothing more."""
+        """Discard the key so that this process can no longer sign checkpoints."""
         self._key = None
 
 
 class Keys:
-    """The vote key and the checkpoint key of one node, to be sealed together."""
+    """A node's vote signer and checkpoint signer, grouped so that both can be disabled together."""
 
     def __init__(self, vote: FileVoteSigner, checkpoint: FileCheckpointSigner | None) -> None:
         self._vote = vote
         self._checkpoint = checkpoint
 
     def seal(self) -> None:
-        """Forget both keys: this process signs nothing more."""
+        """Discard both keys so that this process can no longer sign."""
         self._vote.seal()
         if self._checkpoint is not None:
             self._checkpoint.seal()
 
 
 def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
-    """Make a new key and write it to `path` (mode 0600, synced), never over an existing file. Returns its public
-    half (48 bytes) and the proof of possession (96 bytes); a member needs both to be admitted."""
+    """Generate a checkpoint key and write it to a new file at `path` (mode 0600, synced).
+
+    Returns the 48-byte public key and the 96-byte proof of possession, both of which are needed to
+    add the validator. Never overwrites an existing file.
+    """
     key = bls.SecretKey.from_random(secrets.token_bytes(48))
     try:
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise OperationalError(f"{path} exists. A checkpoint key is never overwritten.") from None
+        raise OperationalError(
+            f"{path} already exists. A checkpoint key is never overwritten."
+        ) from None
     with os.fdopen(handle, "wb") as file:
         file.write(f"{_HEADING}\n{key.to_bytes().hex()}\n".encode())
         file.flush()
@@ -74,7 +83,10 @@ def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
 def _load(path: Path) -> bls.SecretKey:
     found = _FILE.fullmatch(read_private_file(path).decode("utf-8-sig", "replace"))
     if found is None:
-        raise OperationalError(f"{path} is not a checkpoint key: {_HEADING!r}, then 64 hex digits")
+        raise OperationalError(
+            f"{path} is not a checkpoint key: expected the line {_HEADING!r} followed by 64 hex "
+            "digits"
+        )
     try:
         return bls.SecretKey(bytes.fromhex(found[1]))
     except ValueError as error:

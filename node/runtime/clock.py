@@ -1,11 +1,11 @@
-"""The process's two clocks, both in milliseconds since 1970: one for time-outs, one for times that other machines
-compare.
+"""The process's monotonic clock and wall clock, both in milliseconds since the Unix epoch.
 
-`steady_ms()` never jumps and never goes back, whatever happens to the machine's clock: time-outs, quotas and budgets
-use it. Calling the clock itself returns the time of day, which may be set forward and back: block time, tokens and
-ages use it. When the machine's clock is changed, the time of day follows only after the change has lasted `HOLD_MS`,
-so one wrong answer of a time server has no effect.
-Not here: whether the clock is wrong, which a node judges by block time (`node.core.block_time`).
+`steady_ms()` is monotonic and ignores changes to the system clock. It is used for timeouts, quotas
+and budgets. Calling the clock object returns wall-clock time, which can jump in either direction
+and is used for block time, tokens and ages. A change to the system clock takes effect only after it
+has lasted `HOLD_MS`, so a single bad response from a time server is ignored.
+
+`node.core.block_time` detects a wrong clock by comparing it with block time.
 """
 
 import time
@@ -13,35 +13,38 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 HOLD_MS: Final = 1_000
-"""How long a change of the machine's clock must last before it counts. All members wait equally long, so that a
-correction of all machines reaches them together."""
+"""How long a system clock change must last before it takes effect. All validators wait equally
+long, so a network-wide correction reaches them together.
+"""
 
 LOOK_EVERY_MS: Final = 10
-"""The machine's clock is compared with the steady one at most this often."""
+"""Minimum interval between comparisons of the system clock with the monotonic clock."""
 
 SAME_MS: Final = 5
-"""A difference up to this is the time between two readings, not a change of the clock."""
+"""Differences up to this size are treated as measurement noise and not as a clock change."""
 
 
 class Clock(Protocol):
-    """The clock as the parts of a node see it."""
+    """The clock interface used by node components."""
 
     @property
     def ahead_ms(self) -> int:
-        """The time of day minus `steady_ms()`."""
+        """Wall-clock time minus `steady_ms()`."""
         ...
 
     def __call__(self) -> int:
-        """Return the time of day, milliseconds since 1970."""
+        """Return wall-clock time in milliseconds since the Unix epoch."""
         ...
 
     def steady_ms(self) -> int:
-        """Return the time of day at the start plus the time that has passed since, in milliseconds."""
+        """Return monotonic time in milliseconds: the wall-clock time at startup plus the time
+        elapsed since.
+        """
         ...
 
 
 class WallClock:
-    """Implements `Clock` with the machine's clocks."""
+    """Implementation of `Clock` backed by the system clocks."""
 
     def __init__(
         self,
@@ -51,13 +54,15 @@ class WallClock:
         self._wall_ns, self._steady_ns = wall_ns, steady_ns
         self._base_ns = wall_ns() - steady_ns()
         self.ahead_ms = 0
-        """How far the machine's clock has been set forward since the start, counting only changes that lasted."""
+        """How far the system clock has been moved forward since startup, counting only lasting
+        changes.
+        """
         self._pending_ms = 0
-        """A change that does not count yet: the smallest difference between the machine's clock and ours …"""
+        """A clock change that has not taken effect yet: the smallest offset observed so far."""
         self._pending_since_ns = 0
-        """… since this moment of the steady clock, in nanoseconds."""
+        """Monotonic time, in nanoseconds, at which the pending change was first observed."""
         self._next_look_ns = 0
-        """The moment of the steady clock before which the two are not compared again, in nanoseconds."""
+        """Monotonic time, in nanoseconds, of the next comparison."""
 
     def __call__(self) -> int:
         return self.steady_ms() + self.ahead_ms
@@ -70,9 +75,11 @@ class WallClock:
         return (self._base_ns + steady_ns) // 1_000_000
 
     def _compare(self, steady_ns: int) -> None:
-        """Compare the machine's clock with ours, and adopt a difference that has lasted `HOLD_MS`. Of the
-        differences seen in that time the smallest is adopted, so that one wrong reading during a small correction
-        does no harm."""
+        """Adopt a change to the system clock once it has lasted `HOLD_MS`.
+
+        The smallest offset seen in that period is used, so one bad reading during a small
+        correction is harmless.
+        """
         off_ms = (self._wall_ns() - steady_ns - self._base_ns) // 1_000_000 - self.ahead_ms
         if abs(off_ms) <= SAME_MS:
             self._pending_ms = 0

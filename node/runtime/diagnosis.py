@@ -1,7 +1,8 @@
-"""Writes the diagnosis of a node that halts: its status, its last steps, and the error. One JSON file, no secrets.
+"""Writes a diagnostic bundle when a node halts: one JSON file with its status, recent trace events
+and the error, without secrets.
 
-A full disk is one of the reasons to halt, so the space for a short bundle is reserved beforehand, in a file that is
-then overwritten.
+A full disk is one cause of halts, so space for a short bundle is reserved in advance in a file that
+is later overwritten.
 """
 
 import json
@@ -21,11 +22,11 @@ from tallystick.node.runtime.redaction import plain
 TRACE_EVENTS_MAX = 512
 """Trace events kept for the bundle: enough for two view changes among four nodes."""
 WRITE_SECONDS_MAX: Final = 5.0
-"""Time limit for writing the bundle, a file of some hundred kB."""
+"""Timeout for writing the bundle, which is a few hundred kB."""
 RESERVE: Final = "reserve"
 """Name of the file that reserves the space."""
 RESERVE_BYTES: Final = 64 * 1024
-"""Enough for the error, the status and about a hundred of the last steps."""
+"""Reserved space, enough for the error, the status and about 100 trace events."""
 
 
 def reserve_room(folder: Path) -> None:
@@ -46,8 +47,9 @@ def reserve_room(folder: Path) -> None:
 
 
 def write_in_time(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX) -> Path:
-    """Run `write` on a thread, and return or raise what it does. Raises `OSError` if it takes longer than `seconds`:
-    a disk that hangs must not keep a halted node from ending."""
+    """Run `write` on a separate thread and return its result or re-raise its exception. Raises
+    `OSError` after `seconds`, so that a hung disk cannot keep a halted node from exiting.
+    """
     done: SimpleQueue[Path | Exception] = SimpleQueue()
 
     def run() -> None:
@@ -60,7 +62,7 @@ def write_in_time(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX)
     try:
         found = done.get(timeout=seconds)
     except Empty:
-        raise OSError("the disk does not answer") from None
+        raise OSError("the disk is not responding") from None
     if isinstance(found, Exception):
         raise found
     return found
@@ -74,9 +76,11 @@ def write_diagnosis(
     status: object,
     trace: Iterable[tuple[int, TraceEvent]],
 ) -> Path:
-    """Write `halt-<now_ms>.json` into `folder` (mode 0600) and return its path. On a full disk the reserved space is
-    used, and the bundle holds only as many of the last steps as fit there. Raises `OSError`, and leaves no file, if
-    not even that can be written."""
+    """Write the diagnostic bundle `halt-<now_ms>.json` to `folder` (mode 0600) and return its path.
+
+    If the disk is full, the reserved space is used and the trace is shortened to fit. If that also
+    fails, raises `OSError` and leaves no file.
+    """
     bundle: dict[str, object] = {
         "format": "tallystick-diagnosis-1",
         "halted_at_ms": now_ms,
@@ -105,7 +109,9 @@ def write_diagnosis(
 
 
 def _write(path: Path, data: bytes, flags: int) -> None:
-    """Overwrite a file in place and sync it: space that a file already has needs no free disk."""
+    """Overwrite a file in place and sync it. Reusing its allocated blocks works even on a full
+    disk.
+    """
     handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600)
     with os.fdopen(handle, "wb") as file:
         file.write(data)
@@ -119,7 +125,7 @@ def _encoded(bundle: dict[str, object]) -> bytes:
 
 
 def _shortened(bundle: dict[str, object]) -> bytes:
-    """Return the encoded bundle with as many of its last steps as fit into `RESERVE_BYTES`."""
+    """Encode the bundle, dropping the oldest trace events until it fits in `RESERVE_BYTES`."""
     trace = bundle["trace"]
     steps: list[object] = trace if isinstance(trace, list) else []
     while len(data := _encoded({**bundle, "trace": steps})) > RESERVE_BYTES and steps:
@@ -130,7 +136,9 @@ def _shortened(bundle: dict[str, object]) -> bytes:
 
 
 def _described(error: BaseException) -> dict[str, object]:
-    """Return type, sentence, facts and stack of an error and of its causes; never the values of local variables."""
+    """Return the type, message, details and stack trace of an error and its causes. Local variables
+    are never included.
+    """
     own = isinstance(error, InvariantError)
     described: dict[str, object] = {
         "type": type(error).__name__,

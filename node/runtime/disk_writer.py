@@ -1,11 +1,12 @@
-"""Makes the core's batches durable on one thread: first the database, then the guard's record; then it reports the
-batches' tokens, in order.
+"""The writer thread, which persists the core's batches (database first, then the double-sign guard
+record) and reports their completion in order.
 
-Group commit: all batches that wait when the thread is free are written as one synced batch, so a slow disk makes
-larger batches and not a longer queue. The guard's file is synced separately, soon after: the durable batch holds the
-same record, and a start takes the newer of the two. Decided here: an error ends the writer. A failed fsync is never
-tried again, because the kernel may have dropped the pages and would call the next one a success. Not here: what is
-sent once a token is reported (`driver`).
+It uses group commit: all queued batches go into one synced write, so a slow disk produces larger
+writes instead of a longer queue. The double-sign guard file is synced shortly afterwards. This is
+safe because the durable batch contains the same record, and startup uses the newer of the two.
+
+Any error stops the writer. A failed fsync is never retried, because the kernel may drop the pages
+and report success on the next call. `driver` sends the messages that were waiting for each batch.
 """
 
 import asyncio
@@ -22,65 +23,71 @@ from tallystick.node.core.effects import DiskBatch
 from tallystick.node.runtime.disk_health import DiskHealth
 
 BATCHES_PER_WRITE_MAX = 64
-"""Batches merged into one synced write: bounds the time until the first of them is durable."""
+"""Maximum batches merged into one synced write. Limits the latency of the first batch."""
 
 GUARD_SYNC_SECONDS = 0.1
-"""After a power failure the guard's file may be this much older than the database."""
+"""Maximum time by which the double-sign guard file can lag behind the database after a power
+failure.
+"""
 
 
 class DurableStore(Protocol):
-    """What the writer needs of the database."""
+    """The database interface that the disk writer uses."""
 
     @property
     def mark(self) -> int: ...
 
     def write(self, batches: Sequence[Mapping[bytes, bytes | None]]) -> None:
-        """Write all batches in one atomic, synced step. Called on the writer's thread."""
+        """Write all batches as one atomic, synced write. Called on the writer thread."""
         ...
 
     def release(self, mark: int) -> None: ...
 
 
 class DurableGuard(Protocol):
-    """The file that holds the guard's record, beside the vote key."""
+    """Interface of the double-sign guard file, which is stored next to the vote key."""
 
     def write(self, record: bytes) -> None:
-        """Write the record; once this returns, it survives the end of the process. Called on the writer's thread."""
+        """Write the record so that it survives a process crash. Called on the writer thread."""
         ...
 
     def sync(self) -> None:
-        """Make the last record durable; once this returns, it survives a power failure. Called on the writer's
-        thread."""
+        """Sync the latest record so that it survives a power failure. Called on the writer
+        thread.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """One group commit: the tokens of its batches, and how long it took."""
+    """The result of one group commit: the tokens that identify its batches, and its duration."""
 
     tokens: tuple[int, ...]
     sync_seconds: float
 
 
 class BatchWriter(Protocol):
-    """What the driver needs of the disk writer."""
+    """The disk writer interface that the driver uses."""
 
     def start(
         self, on_written: Callable[[Written], None], on_error: Callable[[Exception], None]
     ) -> None:
-        """Start writing. On the running loop, `on_written` gets the tokens in the order of `hand_over`; after
-        `on_error` nothing more is called."""
+        """Start the writer. `on_written` is called on the event loop with batch tokens in
+        `hand_over` order. No callbacks follow `on_error`.
+        """
         ...
 
     def hand_over(self, batch: DiskBatch) -> None: ...
 
     async def stop(self) -> None:
-        """Write all batches handed over so far, then return."""
+        """Write all queued batches, then stop."""
         ...
 
 
 class DiskWriter:
-    """Implements `BatchWriter` with one thread. Call `hand_over` on the loop's thread only."""
+    """Implementation of `BatchWriter` with a dedicated thread. Call `hand_over` only on the event
+    loop thread.
+    """
 
     def __init__(
         self,
@@ -89,7 +96,9 @@ class DiskWriter:
         guard_sync_s: float = GUARD_SYNC_SECONDS,
         health: DiskHealth | None = None,
     ) -> None:
-        """`guard` is None for a node that signs nothing (an observer). `health` is told of each write."""
+        """Create the writer. `guard` is None for an observer, which does not sign. `health` is
+        notified of each write.
+        """
         self._store = store
         self._guard = guard
         self._guard_sync_s = guard_sync_s
@@ -97,7 +106,7 @@ class DiskWriter:
         self._waiting: SimpleQueue[DiskBatch | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="disk-writer", daemon=True)
         self._guard_due_s: float | None = None
-        """When the guard's file must be synced next; None if it is already synced."""
+        """Deadline for syncing the double-sign guard file, or None if it is already synced."""
         self._marks: dict[int, int] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ended: asyncio.Event | None = None
@@ -113,13 +122,16 @@ class DiskWriter:
         self._thread.start()
 
     def hand_over(self, batch: DiskBatch) -> None:
-        """Queue a batch that the core has staged. It reaches the thread only after the loop has sent this turn's
-        frames: the thread would hold Python's interpreter lock, and the peers would wait."""
+        """Queue a staged batch for writing.
+
+        The batch reaches the writer thread only after the event loop has sent this iteration's
+        frames. Otherwise the thread would hold the GIL and delay messages to peers.
+        """
         self._marks[batch.token] = self._store.mark
         asyncio.get_running_loop().call_soon(self._waiting.put, batch)
 
     async def stop(self) -> None:
-        """Write the batches that wait, then end the thread."""
+        """Write all queued batches, then stop the thread."""
         if self._ended is None:
             return
         asyncio.get_running_loop().call_soon(self._waiting.put, None)
@@ -127,7 +139,7 @@ class DiskWriter:
         self._thread.join()
 
     def _run(self) -> None:
-        loop = present(self._loop, "the disk writer runs without a loop")
+        loop = present(self._loop, "the disk writer has no event loop")
         try:
             while batches := self._next():
                 began = time.perf_counter()
@@ -144,7 +156,9 @@ class DiskWriter:
             _tell(loop, present(self._ended, "the disk writer was never started").set)
 
     def _next(self) -> list[DiskBatch]:
-        """Return all batches that wait, at least one; an empty list when the thread is to end."""
+        """Wait for at least one batch and return the queued batches, or an empty list if the thread
+        should stop.
+        """
         first = self._wait()
         batches: list[DiskBatch] = []
         while first is not None:
@@ -161,8 +175,9 @@ class DiskWriter:
         return batches
 
     def _wait(self) -> DiskBatch | None:
-        """Wait for the next batch and return it (None: end). Syncs the guard's file when that is due, even if no
-        batch comes."""
+        """Wait for the next batch and return it, or None to stop. Syncs the double-sign guard file
+        when due, even if no batch arrives.
+        """
         if self._guard_due_s is not None:
             left_s = self._guard_due_s - time.monotonic()
             if left_s > 0:
@@ -181,8 +196,9 @@ class DiskWriter:
 
     @contextlib.contextmanager
     def _timed(self) -> Iterator[None]:
-        """Report the write's begin and end to `health`. A write that fails stays open: the node halts, and its last
-        report names the disk."""
+        """Report the start and end of a write to `health`. A failed write is never marked as ended,
+        so the halting node's last report points to the disk.
+        """
         if self._health is not None:
             self._health.begin()
         yield
@@ -196,13 +212,17 @@ class DiskWriter:
         records = [batch.guard for batch in batches if batch.guard is not None]
         if records:
             if self._guard is None:
-                raise OperationalError("a batch carries a guard record and this node has no guard")
+                raise OperationalError(
+                    "a batch contains a double-sign guard record, but this node has no guard file"
+                )
             self._guard.write(records[-1])
             if self._guard_due_s is None:
                 self._guard_due_s = time.monotonic() + self._guard_sync_s
 
     def _durable(self, written: Written) -> None:
-        """Called on the loop: let reads go to the database again, then report the tokens."""
+        """Release the staged copies of durable batches, then report their tokens. Runs on the event
+        loop.
+        """
         for token in written.tokens:
             self._store.release(self._marks.pop(token))
         self._on_written(written)
@@ -212,5 +232,5 @@ def _tell(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *facts: 
     try:
         loop.call_soon_threadsafe(call, *facts)
     except RuntimeError:
-        # The loop is closed: the process is ending and nobody is left to be told.
+        # The event loop is closed, so the process is exiting and there is nothing to notify.
         return

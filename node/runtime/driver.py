@@ -1,9 +1,13 @@
-"""The one loop around `Replica.handle`: take an event, handle it, store its batch, then send what waited for the disk.
+"""The event loop around `Replica.handle`: handle an event, persist its batch, then send the
+messages that were waiting for the write.
 
-Decided here: no promise is sent before everything it rests on is durable. A step's `after_persist` waits for its own
-batch, or, if it has none, for every batch handed over before it. Whatever breaks in a step (our invariant, the disk,
-any surprise) halts the node: the signer is sealed first, then the diagnosis is written, then the process ends. Not
-here: what to say and to whom (`node.core`), sockets (`network.transport`), threads (`disk_writer`, `verifiers`).
+A message that commits the node is never sent before the state it depends on is durable. A step's
+`after_persist` messages wait for its own batch or, if it has none, for all earlier batches. Any
+failure in a step (a broken invariant, a disk error or an unexpected exception) halts the node: it
+disables the signer, writes the diagnostic bundle and exits.
+
+`node.core` decides what to send, `network.transport` owns the sockets, and `disk_writer` and
+`verifiers` own the threads.
 """
 
 import asyncio
@@ -57,10 +61,14 @@ from tallystick.node.runtime.verifiers import SLICE, Verifiers
 from tallystick.node.runtime.wake_up import WakeUp
 
 SUBMISSIONS_MAX = 8_192
-"""Submissions that may wait for an answer at once; each holds a future and a client's connection."""
+"""Maximum concurrent submissions awaiting a response. Each holds a future and a client
+connection.
+"""
 
 LAST_WORD_SECONDS = 2.0
-"""How long a timed-out submission still waits for the core to say how far it came: the time of a few synced batches."""
+"""Extra time that a timed-out submission waits for the core to report its progress, enough for a
+few synced writes.
+"""
 
 _log = structlog.get_logger("driver")
 
@@ -82,19 +90,19 @@ StatusT_co = TypeVar("StatusT_co", bound=Status, covariant=True)
 
 
 class ReplicaPort(Protocol[ReaderT_co, StatusT_co]):
-    """What the driver needs of `Replica`, the whole node without I/O."""
+    """The interface of `Replica`, the I/O-free node logic, that the driver uses."""
 
     @property
     def reader(self) -> ReaderT_co: ...
 
     @property
     def has_room(self) -> bool:
-        """Whether the core takes new transactions now."""
+        """Whether the core can currently accept new transactions."""
         ...
 
     @property
     def leads(self) -> bool:
-        """True while this member leads; False once it follows another leader."""
+        """True while this validator is the leader, and False once it follows another."""
         ...
 
     def handle(self, event: Event, now_ms: int, /) -> Effects: ...
@@ -103,34 +111,37 @@ class ReplicaPort(Protocol[ReaderT_co, StatusT_co]):
 
 
 class Network(Protocol):
-    """The links to the other nodes."""
+    """The interface for sending to peer nodes."""
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
-        """Queue a frame for the peer `to`, or for every other member if `to` is None. A promise is never dropped
-        silently."""
+        """Queue a frame for peer `to`, or for all other validators if `to` is None. A frame with
+        `promise` set is never dropped silently.
+        """
         ...
 
     def blame(self, peer: NodeId) -> None:
-        """Hold it against the peer that it sent something no honest node sends."""
+        """Penalize a peer for sending a message that no honest node would send."""
         ...
 
 
 class Sealable(Protocol):
-    """A signer that signs nothing more after `seal`."""
+    """A signer that can be permanently disabled by calling `seal`."""
 
     def seal(self) -> None: ...
 
 
 @dataclass(slots=True)
 class _Pending:
-    """A batch on its way to the disk, and the messages held back until it is durable."""
+    """A batch that is being written, and the messages to send once it is durable."""
 
     token: int
     held: list[Outgoing] = field(default_factory=list)
 
 
 class Driver(Generic[ReaderT_co, StatusT_co]):
-    """Runs one replica. Call every method on the loop's thread."""
+    """Connects a replica to the disk, network and clock, and executes its effects. Call all methods
+    on the event loop thread.
+    """
 
     def __init__(
         self,
@@ -144,11 +155,11 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         diagnosis_folder: Path,
         signer: Sealable | None = None,
     ) -> None:
-        """`signer` is None for a node that signs nothing."""
+        """Create the driver. `signer` is None for a node that does not sign."""
         self._replica = replica
         self._clock = clock
         self._ahead_ms = 0
-        """The value of `clock.ahead_ms` that the replica was told last."""
+        """The value of `clock.ahead_ms` last reported to the replica."""
         self._writer = writer
         self._network = network
         self._verifiers = verifiers
@@ -169,18 +180,19 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._wake_up = WakeUp(clock.steady_ms, lambda: self._step(Tick()))
         telemetry.watch(
             "clock_ahead_seconds",
-            "This machine's clock less the ledger's time.",
+            "Local clock minus ledger time, in seconds.",
             lambda: replica.status().clock_ahead_ms / 1_000,
         )
         self._running = False
         self._halted: str | None = None
         self._halt_signal = asyncio.Event()
 
-    # What happens outside -----------------------------------------------------------------------
+    # Public interface
 
     async def start(self) -> None:
-        """Start the writer and the checks, and send the first `Tick`, to which the replica answers when it wants the
-        next."""
+        """Start the disk writer and signature checks, and send the first `Tick`. The replica
+        schedules the later ticks.
+        """
         self._running = True
         self._writer.start(self._on_written, self._fail)
         for number in range(self._verifiers.parallel):
@@ -188,7 +200,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._step(Tick())
 
     async def stop(self) -> None:
-        """Take no more events, write what was handed over, and tell every waiting client that the outcome is open."""
+        """Stop handling events, flush queued batches, and notify waiting clients that their outcome
+        is unknown.
+        """
         self._running = False
         self._wake_up.cancel()
         for task in self._checkers:
@@ -204,7 +218,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._step(PeerDown(peer))
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        """Hand a frame to the core at once, without a task or a queue."""
+        """Pass a peer's frame directly to the core, without a task or queue."""
         self._step(PeerFrame(peer, frame))
 
     async def submit(
@@ -214,11 +228,13 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         participant: ParticipantId | None = None,
         timeout_s: float = 10.0,
     ) -> tuple[Answer, ...]:
-        """Submit transactions and return one answer for each: what `wait` asks for or, after `timeout_s`, the state
-        reached so far.
+        """Submit transactions and return one result for each, once they reach the stage given by
+        `wait` or `timeout_s` expires.
 
-        Raises `Refused` with NOT_READY or OVERLOADED if nothing was accepted, and `OperationalError` if the outcome
-        is open: ask again by (account, id). Cancelling the call does not cancel the transactions.
+        On timeout, the results show the stage reached so far. Raises `Refused` with NOT_READY or
+        OVERLOADED if nothing was accepted. Raises `OperationalError` if the outcome is unknown, in
+        which case the caller should query by (account, id). Cancelling the call does not cancel the
+        transactions.
         """
         if not self._running:
             raise Refused(RejectReason.NOT_READY, self._halted or "")
@@ -237,38 +253,39 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             del self._submissions[token]
 
     def forget(self, pairs: Pairs, read_at: int) -> None:
-        """Let the core replace old rows by these: see `events.Forget`."""
+        """Ask the core to replace old rows with their pruned versions. See `events.Forget`."""
         self._step(Forget(pairs, read_at))
 
     @property
     def has_room(self) -> bool:
-        """Whether the core takes new transactions now."""
+        """Whether the core can currently accept new transactions."""
         return self._replica.has_room
 
     @property
     def reader(self) -> ReaderT_co:
-        """Reads the certified ledger."""
+        """Read-only access to the certified ledger."""
         return self._replica.reader
 
     @property
     def halted(self) -> str | None:
-        """Why the node has halted; None while it runs."""
+        """The reason why the node halted, or None if it has not."""
         return self._halted
 
     def status(self) -> StatusT_co:
-        """Return the replica's status. Its `halted` also names a failure outside the replica."""
+        """Return the replica's status, with `halted` also set for failures outside the replica."""
         status = self._replica.status()
         if self._halted is not None and status.halted is None:
             return replace(status, halted=self._halted)
         return status
 
     def log_anew(self) -> None:
-        """Bind the trace logger again; call this after a change of the log level. It is bound once because a lazy
-        logger builds itself at each call, which here is once for each trace event."""
+        """Rebind the trace logger after a change of log level. The logger is cached because a lazy
+        logger would be rebuilt for every trace event.
+        """
         self._story = _log.bind()
 
     def _why_not_running(self) -> str | None:
-        return None if self._running else self._halted or "the node does not run"
+        return None if self._running else self._halted or "the node is not running"
 
     async def wait_halted(self) -> str:
         """Wait until the node has halted, and return the reason."""
@@ -277,15 +294,17 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     @property
     def checks_waiting(self) -> int:
-        """Number of check requests in the queue. It is bounded, because the core bounds the bodies it admits."""
+        """Number of queued signature check requests. The core's limit on admitted transactions also
+        limits this queue.
+        """
         return self._checks.qsize()
 
     @property
     def batches_pending(self) -> int:
-        """Number of batches on their way to the disk."""
+        """Number of batches that are not yet durable."""
         return len(self._pending)
 
-    # One step -----------------------------------------------------------------------------------
+    # Event handling
 
     def _step(self, event: Event) -> None:
         if not self._running:
@@ -322,7 +341,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._writer.hand_over(batch)
 
     def _on_written(self, written: Written) -> None:
-        """Called when batches are durable: send what waited for each, in order, and tell the core."""
+        """Handle a completed write: send each batch's held messages in order, and notify the
+        core.
+        """
         self._telemetry.on_written(written)
         for token in written.tokens:
             if not self._running:
@@ -369,7 +390,11 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             _log.warning("alarm", **event.facts)
         if event.name == "peer-garbage":
             peer = event.facts["peer"]
-            invariant(isinstance(peer, int), "garbage without its sender", facts=dict(event.facts))
+            invariant(
+                isinstance(peer, int),
+                "peer-garbage event does not identify the peer",
+                facts=dict(event.facts),
+            )
             self._network.blame(NodeId(int(str(peer))))
         self._story.debug("trace", name=event.name, facts=event.facts)
 
@@ -381,14 +406,17 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             self._step(ClientGone(token))  # the core answers with what is durable so far
             done, _ = await asyncio.wait((future,), timeout=LAST_WORD_SECONDS)
         if not done:
-            raise OperationalError("the node did not say how far the submission came")
+            raise OperationalError(
+                "timed out waiting for the node to report the submission's status"
+            )
         return future.result()
 
-    # Checks -------------------------------------------------------------------------------------
+    # Signature checks
 
     async def _check(self) -> None:
-        """Take check requests from the queue and return their verdicts to the core, without end. Small requests that
-        wait together are checked together, because one slice is cheaper than its parts."""
+        """Process queued signature checks and pass the results to the core, until cancelled. Small
+        requests are combined, because one larger batch is cheaper to verify.
+        """
         try:
             while True:
                 jobs = [await self._checks.get()]
@@ -412,11 +440,14 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     # Halting ------------------------------------------------------------------------------------
 
     def _fail(self, error: Exception) -> None:
-        kind = {InvariantError: "our own rule was broken", OperationalError: "the world failed us"}
+        kind = {
+            InvariantError: "internal invariant violated",
+            OperationalError: "operational error",
+        }
         self._halt(f"{kind.get(type(error), 'a step failed')}: {error}", error)
 
     def _halt(self, sentence: str, error: Exception | None) -> None:
-        """Stop for good: seal the signer before anything else can happen, then write the diagnosis."""
+        """Halt the node permanently. Disable the signer first, then write the diagnostic bundle."""
         if self._halted is not None:
             return
         self._running = False
@@ -444,5 +475,5 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     def _abandon(self, sentence: str) -> None:
         for future in self._submissions.values():
             if not future.done():
-                future.set_exception(OperationalError(f"{sentence}; the outcome is open"))
+                future.set_exception(OperationalError(f"{sentence}; the outcome is unknown"))
         self.leadership.abandon(sentence)

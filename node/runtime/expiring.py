@@ -1,7 +1,9 @@
-"""Tells beforehand what expires: certificates and tokens that a server uses, as a metric and in the log, 90, 30 and 7 days before.
+"""Warns about expiring certificates and tokens, through a metric and through log entries 90, 30 and
+7 days in advance.
 
-Nodes, wallets and books know each other by keys and look at no certificate's dates. Browsers, proxies and Prometheus do. A token that has
-expired is refused by everybody. Not here: which files a server uses (`node.api.expiring`, `node.books.api.expiring`).
+Nodes, wallets and the books service authenticate each other by key and ignore certificate dates,
+but browsers, proxies and Prometheus enforce them. An expired token is rejected everywhere.
+`node.api.expiring` and `node.books.api.expiring` list the files that each server uses.
 """
 
 import asyncio
@@ -21,36 +23,38 @@ from prometheus_client.registry import Collector
 
 DAY_S: Final = 86_400
 TOLD_DAYS: Final = (90, 30, 7, 0)
-"""How many days before somebody is told. An authority's certificate takes some banks weeks to get; 0: it has expired."""
+"""Days before expiry at which a warning is logged; 0 means expired. Some banks need weeks to obtain
+a CA-issued certificate.
+"""
 LOOK_S: Final = 600.0
-"""Between two looks at the files. A renewed one stops its alarm within this time."""
+"""Interval between file checks. The alert for a renewed credential clears within this time."""
 FILE_BYTES_MAX: Final = 64 * 1024
 
 log = structlog.get_logger("expiry")
 
 
 class Kind(StrEnum):
-    """What expires."""
+    """The type of credential that expires."""
 
     CERTIFICATE = "certificate"
-    """Of a server, in its own files or in another's."""
+    """The certificate of this server or of another server."""
     CLIENT = "client certificate"
-    """Of somebody who may speak to this server."""
+    """The certificate of a client that may connect to this server."""
     TOKEN = "token"  # noqa: S105  # a word
-    """By which this server speaks to others."""
+    """An access token that this server presents to other servers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Expiry:
-    """When something ends, in seconds since 1970."""
+    """A credential and its expiry time, in seconds since the Unix epoch."""
 
     kind: Kind
     name: str
-    """Whose it is."""
+    """The credential's owner."""
     at_s: int
 
     def words(self, now_s: float) -> str:
-        """ "the certificate of bank-a expires in 29 days"."""
+        """Return a description such as "the certificate of bank-a expires in 29 days"."""
         left_s = self.at_s - now_s
         if left_s <= 0:
             return f"the {self.kind} of {self.name} has expired"
@@ -58,32 +62,39 @@ class Expiry:
         return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
 
     def told(self, now_s: float) -> int:
-        """How many of `TOLD_DAYS` have been reached."""
+        """Return how many of the warning thresholds in `TOLD_DAYS` have been reached."""
         return sum(1 for days in TOLD_DAYS if self.at_s - now_s <= days * DAY_S)
 
 
 def certificate_end(pem: bytes) -> int:
-    """When a certificate in PEM ends. `ValueError` if it is none."""
+    """Return the expiry time of a PEM certificate as a Unix timestamp. Raises `ValueError` if the
+    certificate is invalid.
+    """
     return int(x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp())
 
 
 def token_end(token: bytes) -> int:
-    """When a token ends, by its own word: whoever takes it checks the signature. `ValueError` if it does not say."""
+    """Return a JWT's `exp` claim without verifying the signature, which is the recipient's job.
+    Raises `ValueError` if the claim is missing.
+    """
     parts = token.strip().split(b".")
     if len(parts) != 3:
-        raise ValueError("not a token")
+        raise ValueError("token is not a JWT")
     claims = msgspec.json.decode(base64.urlsafe_b64decode(parts[1] + b"=="))
     end = claims.get("exp") if isinstance(claims, dict) else None
     if not isinstance(end, int | float) or isinstance(end, bool):
-        raise ValueError("the token does not say when it expires")
+        raise ValueError("token has no valid exp claim")
     return int(end)
 
 
 def expiry_of(
     kind: Kind, name: str, path: Path, read: Callable[[bytes], int] | None = None
 ) -> Iterator[Expiry]:
-    """What a file says; nothing if it cannot be read or is something else, which whoever uses the file reports. `read`: how, if not as usual
-    for its kind."""
+    """Yield the expiry of the credential in a file, or nothing if the file is unreadable or
+    invalid.
+
+    The code that uses the file reports such errors. `read` overrides the default parser for `kind`.
+    """
     read = read or (token_end if kind is Kind.TOKEN else certificate_end)
     try:
         with path.open("rb") as file:
@@ -93,19 +104,25 @@ def expiry_of(
 
 
 class Expiring(Collector):
-    """Looks at what a server uses, again and again."""
+    """Periodically checks a server's certificates and tokens, and exports their expiry times to
+    Prometheus.
+    """
 
     def __init__(
         self, find: Callable[[], Iterable[Expiry]], now_s: Callable[[], float] = time.time
     ) -> None:
-        """`find` reads the files, on a thread."""
+        """Create the monitor. `find` reads the credential files and is called on a worker
+        thread.
+        """
         self._find = find
         self._now_s = now_s
         self._found: tuple[Expiry, ...] = ()
         self._told: dict[tuple[Kind, str], int] = {}
 
     def look(self) -> None:
-        """Read the files, and log what has come nearer to its end than was told before."""
+        """Read the credential files, and log a warning for each credential that has crossed a new
+        threshold.
+        """
         self._found = tuple(self._find())
         now_s, told = self._now_s(), {}
         for each in self._found:
@@ -116,11 +133,11 @@ class Expiring(Collector):
         self._told = told
 
     async def watch(self) -> None:
-        """Look for ever."""
+        """Check the credentials periodically until cancelled."""
         while True:
             try:
                 await asyncio.to_thread(self.look)
-            except Exception:  # a strange file must not end the look at all others
+            except Exception:  # one malformed file must not stop future checks
                 log.exception("expiry not looked at")
             await asyncio.sleep(LOOK_S)
 
@@ -131,7 +148,7 @@ class Expiring(Collector):
     def collect(self) -> Iterator[GaugeMetricFamily]:
         family = GaugeMetricFamily(
             "tallystick_expires_seconds",
-            "When it expires, in seconds since 1970.",
+            "Expiry time of a certificate or token, as a Unix timestamp.",
             labels=["kind", "name"],
         )
         ends: dict[tuple[str, str], int] = {}

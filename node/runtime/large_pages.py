@@ -1,8 +1,9 @@
-"""Asks Linux to keep this process's memory in pages of 2 MB instead of 4 kB, which makes payments a little cheaper.
+"""Requests 2 MB huge pages instead of 4 kB pages from Linux, which slightly reduces the CPU cost of
+a payment.
 
-A ledger of a million accounts is read in random order, and a processor caches the addresses of only a few thousand
-pages: for every other page it must first read tables in memory. Linux uses large pages by itself only where it is
-set to `always`; elsewhere a process has to ask (madvise(2)). Nothing depends on the answer.
+A ledger with a million accounts is accessed randomly, and the processor's TLB covers only a few
+thousand pages. Linux uses transparent huge pages automatically only when set to `always`; otherwise
+the process must call madvise(2). This is only an optimization, and failure is harmless.
 """
 
 import ctypes
@@ -14,13 +15,15 @@ PAGE_BYTES: Final = 2 * 1024 * 1024
 
 _HUGEPAGE: Final = 14
 _COLLAPSE: Final = 25
-"""Move existing memory into a large page now; since Linux 6.1. Older kernels do that in the background, within
-minutes."""
+"""MADV_COLLAPSE (Linux 6.1 and later), which converts existing memory to a huge page immediately.
+Older kernels do this in the background within minutes.
+"""
 
 
 def use_large_pages() -> int:
-    """Ask for large pages for all memory that this process has allocated, and return how many it got at once. Takes
-    about a second per GB, during which other threads run."""
+    """Request huge pages for all memory allocated so far, and return how many were granted
+    immediately. Takes about one second per GB and does not block other threads.
+    """
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     got = 0
@@ -33,8 +36,9 @@ def use_large_pages() -> int:
 
 
 def allocated(maps: str) -> Iterator[tuple[int, int]]:
-    """Yield start and end address of each area of memory that belongs to no file. `maps` is the text of
-    /proc/PID/maps (proc_pid_maps(5))."""
+    """Yield the start and end address of each anonymous memory mapping. `maps` is the content of
+    /proc/PID/maps (proc_pid_maps(5)).
+    """
     for line in maps.splitlines():
         addresses, rights, _, _, _, *names = line.split(maxsplit=5)
         if rights == "rw-p" and names in ([], ["[heap]"]):

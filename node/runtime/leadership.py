@@ -1,7 +1,7 @@
-"""Two requests that only a member can answer: to read at a quorum, and to hand leadership to another member.
+"""Validator-only operations: quorum reads and leadership transfer.
 
-Decided here: how long each may take, and how many readers wait at once. Not here: what makes a read current
-(`core.sharing.quorum_reads`), who becomes leader (`consensus`).
+This module sets their timeouts and limits concurrent reads. `core.sharing.quorum_reads` establishes
+that a read is up to date, and `consensus` chooses the leader.
 """
 
 import asyncio
@@ -18,23 +18,30 @@ from tallystick.node.core.events import ClientGone, Event, HandOver, ReadAtQuoru
 from tallystick.node.runtime.level_readiness import Readiness
 
 READS_MAX = 8_192
-"""Readers that may wait for a quorum at once; the core asks the other members once for all of them."""
+"""Maximum concurrent quorum reads. The core serves all of them with one request to the other
+validators.
+"""
 
 READ_SECONDS = 5.0
-"""How long a reader waits for a quorum: time for an election and for a block that the reader must not miss."""
+"""Timeout for a quorum read, long enough for an election plus a block that the read must
+include.
+"""
 
 HAND_OVER_SECONDS = 2.0
-"""How long a hand-over may take: two elections on a busy machine. A node that stops does so without it after that."""
+"""Timeout for a leadership transfer, long enough for two elections on a busy machine. After that, a
+stopping node exits without transferring.
+"""
 
 HAND_OVER_LOOK_S = 0.005
-"""Time between two looks whether another member leads. Polling will do: a hand-over happens about once in the life
-of a process."""
+"""Polling interval during a leadership transfer. Polling is acceptable because a process transfers
+leadership about once in its lifetime.
+"""
 
 _log = structlog.get_logger("leadership")
 
 
 class Leadership:
-    """Part of a `Driver`, which passes in its own way to send events to the core."""
+    """The part of `Driver` that handles quorum reads and leadership transfer."""
 
     def __init__(
         self,
@@ -43,20 +50,23 @@ class Leadership:
         tokens: Iterator[int],
         why_not: Callable[[], str | None],
     ) -> None:
-        """`step` hands an event to the core, `leads` says whether this member leads, `why_not` returns why the node
-        takes no events (None while it does)."""
+        """Connect to the driver. `step` sends an event to the core, `leads` reports whether this
+        validator is the leader, and `why_not` returns why the node is not running, or None.
+        """
         self._step = step
         self._leads = leads
         self._tokens = tokens
         self._why_not = why_not
         self._reads: dict[int, asyncio.Future[None]] = {}
         self.readiness: Readiness | None = None
-        """Gives the member's word for a level; None: this node cannot."""
+        """Signs readiness for a protocol level, or None if this node cannot sign."""
 
     async def read_at_quorum(self, timeout_s: float = READ_SECONDS) -> None:
-        """Return once the certified ledger here holds whatever was final anywhere when this was called.
+        """Wait until the local certified ledger includes every block that was final on any node at
+        the time of the call.
 
-        `Refused` with NOT_CONFIRMED: no quorum said so in time; nothing may be read as current.
+        Raises `Refused` with NOT_CONFIRMED if no quorum responds in time. The local ledger may then
+        be stale.
         """
         self._check_running()
         if len(self._reads) >= READS_MAX:
@@ -76,8 +86,9 @@ class Leadership:
                 self._step(ClientGone(token))
 
     def readable(self, token: int) -> None:
-        """Let the reader with this token go on. Called when the core says that it may read; the reader may have left
-        by then."""
+        """Resume the quorum read identified by `token`, if it is still waiting. Called when the
+        core confirms the read.
+        """
         reading = self._reads.get(token)
         if reading is not None and not reading.done():
             reading.set_result(None)
@@ -89,8 +100,10 @@ class Leadership:
                 reading.set_exception(Refused(RejectReason.NOT_READY, sentence))
 
     async def hand_over(self, to: NodeId | None, timeout_s: float = HAND_OVER_SECONDS) -> bool:
-        """Ask another member (`to`, or any if None) to lead. Returns True once one does, False if none took over in
-        time. Raises `Refused` with NOT_LEADER if this member does not lead."""
+        """Transfer leadership to validator `to`, or to any validator if None, and return whether
+        that succeeded in time. Raises `Refused` with NOT_LEADER if this validator is not the
+        leader.
+        """
         self._check_running()
         if not self._leads():
             raise Refused(RejectReason.NOT_LEADER)
@@ -102,15 +115,18 @@ class Leadership:
         return not self._leads()
 
     async def ready_for(self, level: int) -> Ready:
-        """Return this member's word that it is ready for a level (`Readiness`). Raises `Refused` with NOT_READY or WRONG_LEVEL."""
+        """Return this validator's signed statement that it is ready for a protocol level. Raises
+        `Refused` with NOT_READY or WRONG_LEVEL.
+        """
         self._check_running()
         if self.readiness is None:
             raise Refused(RejectReason.NOT_READY, "this node has no vote key")
         return self.readiness.ready_for(level)
 
     async def resign(self) -> None:
-        """If this member leads, hand over before it stops, so that the others need not first notice its absence.
-        Never raises `Refused`."""
+        """Transfer leadership before shutdown if this validator is the leader, so that the others
+        need not wait for a timeout. Never raises `Refused`.
+        """
         with contextlib.suppress(Refused):
             took_over = await self.hand_over(None)
             _log.info("handed over before the stop", took_over=took_over)

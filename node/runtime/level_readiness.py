@@ -1,8 +1,12 @@
-"""Signs that this member is ready for the next level of the ledger (`contracts.levels`).
+"""Signs this validator's statement that it is ready for the next protocol level
+(`contracts.levels`).
 
-Decided here: for what, and for how long. A member never says that it means two different things by a level: what it signed last is on the
-disk before the signature leaves, so another release that runs here afterwards sees it. Not here: who may ask (`node.api`), whether enough
-members are ready (`contracts.raising`), what `readyz` answers (`node.api.operating`).
+A validator must not have valid signatures for two definitions of the same level. The latest
+statement is written to disk before the signature is returned, so a different release that later
+runs here can see it.
+
+`node.api` authorizes the request, `contracts.raising` checks that enough validators are ready, and
+`node.api.operating` serves `readyz`.
 """
 
 from pathlib import Path
@@ -21,52 +25,57 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import VoteSigner
 
 FILE: Final = "ready.json"
-"""In the data folder. Older releases leave it alone."""
+"""Name of the readiness file in the data folder. Older releases ignore it."""
 
 
 class Word(msgspec.Struct, frozen=True):
-    """What the file holds: the last word that this member gave."""
+    """The last readiness statement that this validator signed, as stored on disk."""
 
     level: int
     meaning: str
-    """In hexadecimal."""
+    """Hash of the protocol level's definition, in hex."""
     until_ms: int
 
 
 class Readiness:
-    """Gives this member's word."""
+    """Signs this validator's readiness statements for protocol upgrades."""
 
     def __init__(self, signer: VoteSigner, ledger: Ledger, folder: Path) -> None:
-        """`folder`: where the last word is kept."""
+        """Create the signer. The latest statement is stored in `folder`."""
         self._signer, self._ledger, self._path = signer, ledger, folder / FILE
 
     def ready_for(self, level: int) -> Ready:
-        """Return the signature that this member knows the level, good for an hour of block time.
+        """Sign a statement that this validator supports protocol level `level`. It is valid for one
+        hour of block time.
 
-        Raises `Refused` with WRONG_LEVEL if it is not the next one or this release does not know it, with NOT_READY if the member does
-        not vote now, or gave its word for another meaning that still counts.
+        Raises `Refused` with WRONG_LEVEL if `level` is not the next level or this release does not
+        support it. Raises `Refused` with NOT_READY if this node is not in the validator set, or has
+        an unexpired statement for a different definition of the level.
         """
         ledger = self._ledger
         present = level_in(ledger.state.record(LEVEL_KEY)).number
         if level != present + 1:
             raise Refused(
                 RejectReason.WRONG_LEVEL,
-                f"the network is at level {present}: the next is {present + 1}",
+                f"the network is at protocol level {present}, so the next level is {present + 1}",
             )
         if level not in LEVELS:
             raise Refused(
                 RejectReason.WRONG_LEVEL,
-                f"this node's release knows levels up to {NEWEST}: install a newer one",
+                f"this node's release supports protocol levels up to {NEWEST}: install a newer "
+                "release",
             )
         if self._signer.node not in ledger.members:
-            raise Refused(RejectReason.NOT_READY, "this node is not a member now")
+            raise Refused(RejectReason.NOT_READY, "this node is not in the current validator set")
         meaning, until_ms = meaning_of(LEVELS[level]), ledger.time_ms + READY_MS_MAX
         self._keep(Word(level, meaning.hex(), until_ms))
         said = ready_message(ledger.chain, ledger.genesis.lane, level, meaning, until_ms)
         return Ready(self._signer.node, until_ms, self._signer.sign(said))
 
     def _keep(self, word: Word) -> None:
-        """Write down the word, unless an earlier one contradicts it."""
+        """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier
+        one.
+        """
         try:
             earlier = self._read()
             if (
@@ -77,12 +86,14 @@ class Readiness:
                 minutes = 1 + (earlier.until_ms - self._ledger.time_ms) // 60_000
                 raise Refused(
                     RejectReason.NOT_READY,
-                    f"another release gave this member's word for level {word.level}, which means something else there. Ask again in"
-                    f" {minutes} minutes",
+                    "another release on this node signed readiness for a different definition "
+                    f"of protocol level {word.level}. Try again in {minutes} minutes",
                 )
             write_output(self._path, msgspec.json.encode(word))
         except OSError as error:
-            raise Refused(RejectReason.NOT_READY, f"the word cannot be kept: {error}") from error
+            raise Refused(
+                RejectReason.NOT_READY, f"cannot save the readiness statement: {error}"
+            ) from error
 
     def _read(self) -> Word | None:
         try:

@@ -1,8 +1,8 @@
-"""Writes log lines to standard error on a thread of its own, so that the log never holds up the node.
+"""Writes log lines to standard error on a background thread, so that logging never blocks the node.
 
-A log may lie on a full disk, or end in a pipe whose reader sleeps or has gone. None of that is a reason to stop
-settling: a line that cannot be written, or finds no space in the queue, is dropped and counted. Decided here:
-whether a line is written or dropped. Not here: its content (`telemetry`).
+The log may go to a full disk, or to a pipe whose reader is stalled or gone. Settlement must
+continue regardless, so a line that cannot be queued or written is dropped and counted. `telemetry`
+formats the lines.
 """
 
 import os
@@ -14,11 +14,13 @@ from datetime import UTC, datetime
 from typing import Final
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
-"""Size of the queue for a slow reader: some minutes of `info`, a second of `debug` under load."""
+"""Queue size, enough for several minutes at `info` level or one second at `debug` level under
+load.
+"""
 PIECE_BYTES: Final = 64 * 1024
-"""Written in one call: what a pipe holds, so that a reader gets whole lines."""
+"""Maximum bytes per write call. It matches the pipe capacity, so that readers get whole lines."""
 LAST_WORDS_SECONDS: Final = 1.0
-"""How long a process that ends waits for its last lines to be written."""
+"""How long an exiting process waits for its remaining log lines to be written."""
 
 _MISSED: Final = (
     '{{"event": "log lines dropped", "level": "warning", "dropped": {}, "timestamp": "{}"}}\n'
@@ -35,13 +37,16 @@ def _now() -> str:
 
 
 class LogOutput:
-    """A text stream for loggers: `write` takes whole lines, returns at once and never raises. Any thread may call it."""
+    """A non-blocking, thread-safe text stream for loggers. `write` takes whole lines and never
+    raises.
+    """
 
     def __init__(
         self, write: Callable[[bytes], int] = _to_standard_error, now: Callable[[], str] = _now
     ) -> None:
-        """`write` takes bytes and returns how many it has written, like `os.write`; it may block, and it may raise
-        `OSError`. `now` returns the time as other lines show it."""
+        """Create the stream. `write` behaves like `os.write` and may block or raise `OSError`.
+        `now` returns a timestamp in the log's format.
+        """
         self._write = write
         self._now = now
         self._changed = threading.Condition()
@@ -54,13 +59,13 @@ class LogOutput:
         self.dropped = 0
         """Number of lines dropped so far."""
         self._reported = 0
-        """How many of these the log itself has reported."""
+        """Number of dropped lines already reported in the log."""
 
     def write(self, text: str) -> int:
         """Queue a line, or drop it if the queue is full. Returns the text's length, as a stream does."""
         line = text.encode("utf-8", "replace")
         with self._changed:
-            # While the interpreter ends no thread runs any more, and one that is started then would be waited for without end.
+            # Threads no longer run during interpreter shutdown, and starting one would hang.
             is_late = sys.is_finalizing()
             if is_late or self._waiting_bytes + len(line) > WAITING_BYTES_MAX:
                 self.dropped += 1
@@ -75,10 +80,12 @@ class LogOutput:
         return len(text)
 
     def flush(self) -> None:
-        """Do nothing: loggers call this after each line, and must not wait for the log."""
+        """Do nothing. Loggers call this after every line, and it must not block."""
 
     def finish(self, seconds: float = LAST_WORDS_SECONDS) -> bool:
-        """Wait until every line is written or dropped, at most this long. Returns True if none is left."""
+        """Wait up to `seconds` for all queued lines to be written or dropped. Return True if none
+        remain.
+        """
         with self._changed:
             return self._changed.wait_for(lambda: self._is_idle, seconds)
 
@@ -92,7 +99,7 @@ class LogOutput:
                 self._changed.notify_all()
 
     def _next(self) -> list[bytes]:
-        """Wait for lines, and return as many as fit into one piece, at least one."""
+        """Wait for queued lines and return as many as fit in one write, but at least one."""
         with self._changed:
             self._changed.wait_for(lambda: self._waiting)
             lines = [self._waiting.popleft()]
@@ -104,7 +111,9 @@ class LogOutput:
             return lines
 
     def _put(self, lines: list[bytes]) -> int:
-        """Write these lines, preceded by a report of lines dropped before. Returns how many of these were lost."""
+        """Write the lines, preceded by a count of any previously dropped lines. Return how many of
+        `lines` were lost.
+        """
         missed = self.dropped - self._reported
         told = _MISSED.format(missed, self._now()).encode() if missed else b""
         piece = b"\n" * self._is_torn + told + b"".join(lines)
@@ -122,9 +131,11 @@ class LogOutput:
 
 
 def let_go_of_output() -> None:
-    """Redirect standard output and standard error to /dev/null before the interpreter ends. Otherwise a failure to
-    write what is left in their buffers would make the exit code 120, and a pipe that nobody reads would hold up the
-    end."""
+    """Redirect standard output and standard error to /dev/null before the interpreter exits.
+
+    Otherwise, a failure to flush their buffers would change the exit code to 120, and an unread
+    pipe would block the exit.
+    """
     nothing = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
     for number in (1, 2):
         os.dup2(nothing, number)

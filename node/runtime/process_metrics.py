@@ -1,6 +1,7 @@
-"""What every server shows of its own process: memory, processor time, open files, and since when it runs.
+"""Process metrics that every server exports: memory, CPU time, open files and start time.
 
-Here because prometheus_client shows none of it where /proc/stat is missing, as under systemd's ProcSubset=pid.
+The default collector of prometheus_client exports nothing if /proc/stat is missing, as it is under
+systemd's ProcSubset=pid.
 """
 
 import time
@@ -9,11 +10,11 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 
 class ProcessMetrics(ProcessCollector):
-    """Prometheus's usual `process_…` metrics."""
+    """Collector for the standard Prometheus `process_…` metrics."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         super().__init__(registry=registry)
 
     def _boot_time(self) -> float:
-        """When this machine started, in seconds since 1970, by its clocks alone."""
+        """Return the machine's boot time as a Unix timestamp, without reading /proc/stat."""
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)

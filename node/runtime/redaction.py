@@ -1,7 +1,7 @@
-"""Makes values fit for logs, traces and diagnosis bundles: bytes become short hex, and fields named like secrets are
-redacted.
+"""Sanitizes values for logs, traces and diagnostic bundles by abbreviating bytes and redacting
+fields with secret-like names.
 
-All three pass through here, so there is one list of secret words to keep.
+All three outputs use this module, so there is only one list of sensitive names to maintain.
 """
 
 import re
@@ -15,7 +15,9 @@ from msgspec import Struct
 
 BLOT = "[redacted]"
 BYTES_SHOWN_MAX = 64
-"""Long enough for a whole digest or key hash; of longer bytes the beginning and the length are shown."""
+"""Maximum bytes shown in full, enough for a digest or key hash. Longer values show a prefix and
+their length.
+"""
 DEPTH_MAX = 6
 ITEMS_MAX = 64
 
@@ -28,19 +30,22 @@ _PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----|eyJ[\w-]{8,}\.[\w-]{8,}\.
 
 
 def is_secret_name(name: str) -> bool:
-    """Return whether a field of this name is hidden. `plain` still shows a `token` that is a number, since that is a
-    ticket and not a secret."""
+    """Return whether a field with this name should be redacted. `plain` still shows an integer
+    `token`, which is a request id and not a secret.
+    """
     return _SECRET.search(name) is not None
 
 
 def plain(value: object, depth: int = DEPTH_MAX) -> object:
-    """Return the value in a form that `json.dumps` takes, bounded in depth and size, without secrets."""
+    """Convert a value to a JSON-serializable form, with limited depth and size and with secrets
+    redacted.
+    """
     if value is None or isinstance(value, bool | int | float):
         return value
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, str):
-        # Nearly all texts hold neither word, and the pattern takes ten times as long to say so.
+        # Few strings contain either marker, and the regular expression is ten times slower.
         suspect = "PRIVATE KEY" in value or "eyJ" in value
         return BLOT if suspect and _PEM.search(value) else value
     if isinstance(value, bytes | bytearray | memoryview):
@@ -61,7 +66,9 @@ def plain(value: object, depth: int = DEPTH_MAX) -> object:
 
 @lru_cache(maxsize=1_024)
 def _field(name: str) -> tuple[str, bool]:
-    """The name as it is shown, and whether its value is hidden. Lines have the same few fields again and again."""
+    """Return a field's display name and whether its value is redacted. Cached because log lines
+    repeat the same few fields.
+    """
     return str(plain(name, 0)), is_secret_name(name)
 
 

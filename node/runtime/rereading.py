@@ -1,8 +1,8 @@
-"""Lets a running node read its configuration again when its operator sends SIGHUP (systemd: `ExecReload=/bin/kill -HUP
-$MAINPID`).
+"""Reloads a running node's configuration on SIGHUP (systemd: `ExecReload=/bin/kill -HUP $MAINPID`).
 
-Decided here: files are read on a thread, the new settings are applied on the loop, and a configuration with any
-error changes nothing and is logged. Not here: which settings can change while a node runs (`node.compose`).
+Files are read on a worker thread and the new settings are applied on the event loop. An invalid
+configuration is logged and changes nothing. `node.compose` decides which settings can change at
+runtime.
 """
 
 import asyncio
@@ -17,19 +17,23 @@ _log = structlog.get_logger("configuration")
 
 
 class Rereading:
-    """Waits for such requests for as long as the node runs."""
+    """Background service that handles configuration reload requests while the node runs."""
 
     def __init__(self, prepare: Callable[[], Callable[[], dict[str, object]]]) -> None:
-        """`prepare` reads and checks the configuration, on a thread. The function that it returns applies it, on the
-        loop, and returns what has changed. Both raise `OperationalError` if they cannot."""
+        """Create the service.
+
+        `prepare` reads and validates the configuration on a worker thread. It returns a function
+        that applies the configuration on the event loop and returns the changes. Both raise
+        `OperationalError` on failure.
+        """
         self._prepare = prepare
         self._asked = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.is_usable = True
-        """False if the last configuration read could not be applied."""
+        """False if the last reload failed."""
 
     def ask(self) -> None:
-        """Request a new reading; SIGHUP calls this."""
+        """Request a configuration reload. This is the SIGHUP handler."""
         self._asked.set()
 
     async def start(self) -> None:
@@ -47,7 +51,9 @@ class Rereading:
             await self.reread()
 
     async def reread(self) -> None:
-        """Read and apply the configuration now. Never raises: on an error the node keeps the settings it had."""
+        """Reload and apply the configuration now. Never raises; on error the node keeps its current
+        settings.
+        """
         try:
             take_over = await asyncio.to_thread(self._prepare)
             changed = take_over()

@@ -1,6 +1,6 @@
-"""Tells the service manager that started this process how it is (sd_notify(3)): a datagram to the socket that $NOTIFY_SOCKET names.
+"""Reports the process's state to systemd (sd_notify(3)) by sending a datagram to $NOTIFY_SOCKET.
 
-Without that variable nobody asked, and nothing is sent.
+Nothing is sent if that variable is not set.
 """
 
 import os
@@ -12,12 +12,14 @@ _log = structlog.get_logger("service-manager")
 
 
 def tell(*states: str) -> None:
-    """Send states such as `READY=1` or `STOPPING=1`. Never waits and never fails: a manager that hears nothing does as it is configured."""
+    """Send states such as `READY=1` or `STOPPING=1` to the service manager. Never blocks or raises;
+    if a notification is lost, the manager's own configuration applies.
+    """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
     if address.startswith("@"):
-        address = "\0" + address[1:]  # a name without a file
+        address = "\0" + address[1:]  # abstract socket address
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
             sender.setblocking(False)

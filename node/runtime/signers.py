@@ -1,7 +1,7 @@
-"""Reads the node's vote key from a PEM file (PKCS#8, encrypted or plain) that only its owner may read.
+"""Loads the node's vote key from an owner-only PEM file (PKCS#8, optionally encrypted).
 
-Decided here: when a key file is refused, and that a sealed signer never signs again. Not here: whether a statement
-may be signed at all (the guard decides before it asks).
+After `seal`, the signer never signs again. The double-sign guard decides whether a statement may be
+signed before the signer is called.
 """
 
 import os
@@ -27,26 +27,29 @@ class FileVoteSigner:
     """Signs votes with a key held in memory; implements `node.core.ports.VoteSigner`."""
 
     def __init__(self, node: NodeId, path: Path, password: bytes | None = None) -> None:
-        """Load the key. `OperationalError` says what is wrong with the file and what to do."""
+        """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or
+        not private.
+        """
         self.node = node
         self._key: Ed25519PrivateKey | None = _load(path, password)
         self.public_key = self._key.public_key().public_bytes_raw()
-        """32 bytes, as in the genesis document."""
+        """The 32-byte public key, as listed in the genesis document."""
 
     def sign(self, message: bytes) -> bytes:
-        """Return the signature, 64 bytes. Raises `InvariantError` once sealed."""
+        """Sign `message` and return the 64-byte signature. Raises `InvariantError` after `seal`."""
         if self._key is None:
             raise InvariantError("a halted node was asked to sign")
         return self._key.sign(message)
 
     def seal(self) -> None:
-        """Forget the key: this process signs nothing more."""
+        """Discard the key so that this process can no longer sign votes."""
         self._key = None
 
 
 def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
-    """Make a new key and write it to `path` (mode 0600, synced), never over an existing file. Returns its public
-    half, 32 bytes."""
+    """Generate a vote key, write it to `path` (mode 0600, synced) and return the 32-byte public
+    key. Never overwrites an existing file.
+    """
     key = Ed25519PrivateKey.generate()
     encryption: KeySerializationEncryption = NoEncryption()
     if password is not None:
@@ -55,7 +58,7 @@ def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
     try:
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise OperationalError(f"{path} exists. A vote key is never overwritten.") from None
+        raise OperationalError(f"{path} already exists. A vote key is never overwritten.") from None
     with os.fdopen(handle, "wb") as file:
         file.write(data)
         file.flush()
@@ -70,19 +73,20 @@ def _load(path: Path, password: bytes | None) -> Ed25519PrivateKey:
         key = load_pem_private_key(data, password)
     except (ValueError, TypeError) as error:
         hint = (
-            "Is the password right?"
+            "Check the password."
             if b"ENCRYPTED" in data
-            else "It is not a private key in PEM form."
+            else "The file is not a private key in PEM format."
         )
         raise OperationalError(f"cannot read the vote key {path}: {error}. {hint}") from None
     if not isinstance(key, Ed25519PrivateKey):
-        raise OperationalError(f"{path} holds a {type(key).__name__}, not an Ed25519 vote key.")
+        raise OperationalError(f"{path} contains a {type(key).__name__}, not an Ed25519 vote key.")
     return key
 
 
 def read_private_file(path: Path) -> bytes:
-    """Return the content of a file. Raises `OperationalError` unless it belongs to this process's user and nobody
-    else may read it."""
+    """Return the contents of a key file. Raises `OperationalError` unless the file is owned by, and
+    accessible only to, the current user.
+    """
     try:
         handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     except OSError as error:
@@ -93,10 +97,14 @@ def read_private_file(path: Path) -> bytes:
             raise OperationalError(f"the key file {path} is not a regular file.")
         if facts.st_mode & 0o077:
             raise OperationalError(
-                f"the key file {path} may be read by others (mode {facts.st_mode & 0o777:04o}). "
-                f"Run: chmod 600 {path}. On a disk without modes (a USB stick, a Windows share), move the file, "
-                "or mount the disk with -o umask=077,uid=USER"
+                f"the key file {path} is accessible to other users (mode "
+                f"{facts.st_mode & 0o777:04o}). Run: chmod 600 {path}. If the file system does "
+                "not support permissions (a USB drive, a Windows share), move the file or "
+                "mount it with -o umask=077,uid=USER"
             )
         if facts.st_uid != os.geteuid():
-            raise OperationalError(f"the key file {path} belongs to user {facts.st_uid}.")
+            raise OperationalError(
+                f"the key file {path} belongs to user {facts.st_uid}, not to the user running this "
+                "process."
+            )
         return file.read()

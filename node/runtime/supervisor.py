@@ -1,9 +1,12 @@
-"""Runs one node's process: starts its parts in order, stops them in reverse, and returns the exit code.
+"""Process lifecycle of a node: starts its components in order, stops them in reverse order and
+returns the exit code.
 
-SIGTERM and SIGINT stop the node in order; a second one kills it. SIGHUP makes it read its configuration again, or
-stops it in order if the terminal it was started from has been closed. A halt stops the parts too, so that what is
-durable stays whole; the exit code is then `EXIT_HALTED`, so that nobody restarts the node blindly. A background task
-that fails ends the node in the same order, with an exit code after which it may be restarted at once.
+SIGTERM or SIGINT triggers a graceful shutdown, and a second signal kills the process. SIGHUP
+reloads the configuration, or shuts down gracefully if the controlling terminal has closed.
+
+A halt also stops the components, to keep durable state intact, and exits with `EXIT_HALTED` so that
+the node is not restarted automatically. A failed background task causes the same shutdown with an
+exit code that allows an immediate restart.
 """
 
 import asyncio
@@ -29,31 +32,40 @@ from tallystick.node.runtime.service_manager import tell
 
 EXIT_OK: Final = 0
 EXIT_DIED: Final = 1
-"""A background task has failed, but no promise was broken: the node may be started again."""
+"""Exit code for a failed background task. No safety guarantee was violated, so the node can be
+restarted.
+"""
 EXIT_HALTED: Final = 70
-"""EX_SOFTWARE of sysexits.h: read the diagnosis before you start the node again."""
+"""Exit code after a halt (EX_SOFTWARE in sysexits.h). Read the diagnostic bundle before restarting
+the node.
+"""
 
 STOP_SECONDS_MAX: Final = 10.0
-"""How long one part may take to stop; a disk that takes longer is not coming back."""
+"""Timeout for stopping one component. A disk that takes longer is assumed to have failed."""
 
 GC_THRESHOLDS: Final = (50_000, 20, 100)
-"""Measured: 0.13 of the CPU ratio. A node allocates millions of objects and makes almost no cycles."""
+"""Garbage collector thresholds, tuned for a node that allocates millions of objects but creates
+almost no cycles. The measured effect on the benchmark's CPU ratio is 0.13.
+"""
 
 END_SECONDS_MAX: Final = 60.0
-"""Time from the decision to end until the process is ended by force: enough for all parts, and half a minute less
-than service managers give. A disk that hangs can hold up the loop itself, and with it every other time limit."""
+"""Time from the start of shutdown until the process is killed. It is enough for all components and
+30 seconds less than service managers allow. This limit is needed because a hung disk can block the
+event loop and all its timeouts.
+"""
 
 OPEN_FILES_WANTED: Final = 16_384
-"""Enough for 1,024 clients, several times as many handshakes of strangers in five seconds, and 1,000 tables of
-LevelDB. At the usual limit of 1,024, strangers who merely connect would leave the database without a file for its
-next log, and the node would halt."""
+"""Target limit on open files, enough for 1,024 clients, several times as many unauthenticated
+handshakes in five seconds, and 1,000 LevelDB tables. At the usual limit of 1,024, idle connections
+could use up the descriptors that the database needs for its next log, and the node would halt.
+"""
 
 
 class _Process:
-    """Shared by `Supervisor` and `run_process` when this process runs one node and then ends."""
+    """State shared by `Supervisor` and `run_process` in a process that runs a single node."""
 
     ending: SimpleQueue[int | None] | None = None
-    """Receives the exit code when the parts begin to stop; the thread that ends the process by force waits for it."""
+    """Receives the exit code when shutdown starts, which starts the watchdog thread's countdown."""
 
 
 _log = structlog.get_logger("supervisor")
@@ -61,7 +73,7 @@ _log = structlog.get_logger("supervisor")
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of the node with its functions to start and to stop it."""
+    """A node component with its start and stop functions."""
 
     name: str
     start: Callable[[], Awaitable[None]]
@@ -69,7 +81,7 @@ class Part:
 
 
 class Supervisor:
-    """Runs the parts of one node until a signal or a halt."""
+    """Runs a node's components until a signal arrives or the node halts."""
 
     def __init__(
         self,
@@ -77,8 +89,9 @@ class Supervisor:
         wait_halted: Callable[[], Awaitable[str]],
         reread: Callable[[], None] = lambda: None,
     ) -> None:
-        """`wait_halted` returns once the node has halted, with the reason (`Driver.wait_halted`). `reread` is called
-        at a SIGHUP."""
+        """Create the supervisor. `wait_halted` returns the reason once the node has halted
+        (`Driver.wait_halted`), and `reread` is called on SIGHUP.
+        """
         self._parts = tuple(parts)
         self._wait_halted = wait_halted
         self._reread = reread
@@ -86,12 +99,13 @@ class Supervisor:
         self._stop_asked = asyncio.Event()
 
     def ask_to_stop(self) -> None:
-        """Stop in order; SIGTERM calls this."""
+        """Request a graceful shutdown. Called on SIGTERM."""
         self._stop_asked.set()
 
     async def run(self, ready: Callable[[], None] = lambda: None) -> int:
-        """Start the parts, call `ready`, wait for the end, and return the exit code. If a part fails to start, those
-        before it are stopped and its error is raised."""
+        """Start the components, call `ready`, wait for shutdown and return the exit code. If a
+        component fails to start, stop the earlier ones and re-raise its error.
+        """
         started: list[Part] = []
         asyncio.get_running_loop().set_exception_handler(self._on_error)
         try:
@@ -99,7 +113,7 @@ class Supervisor:
                 await part.start()
                 started.append(part)
                 _log.info("started", part=part.name)
-            with self._signals():  # at once: the last part answers requests from now on
+            with self._signals():  # immediately, because the API is already serving
                 tune_collector()
                 _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
                 ready()
@@ -126,7 +140,7 @@ class Supervisor:
             asked.cancel()
 
     def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Handle errors on the loop that no caller receives. If a background task has failed, the node ends."""
+        """Handle an uncaught event loop error. A failed background task shuts the node down."""
         if DIED not in context:
             loop.default_exception_handler(context)
             return
@@ -164,11 +178,13 @@ class Supervisor:
         finally:
             for number in (*numbers, signal.SIGHUP):
                 loop.remove_signal_handler(number)
-            signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it must not interrupt the stop
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)  # must not interrupt the shutdown
 
 
 class Runnable(Protocol):
-    """Runs for the whole life of the process: a `Supervisor`, or a composed node around one."""
+    """An object that runs for the lifetime of the process: a `Supervisor` or an assembled node that
+    wraps one.
+    """
 
     async def run(self, ready: Callable[[], None]) -> int: ...
 
@@ -178,8 +194,9 @@ def run_process(
     ready: Callable[[], None],
     end_seconds_max: float = END_SECONDS_MAX,
 ) -> int:
-    """Build and run a node on uvloop, and return the exit code. If its end takes longer than `end_seconds_max`, the
-    process is ended by force."""
+    """Build a node, run it on uvloop and return its exit code. The process is killed if shutdown
+    takes longer than `end_seconds_max`.
+    """
 
     ending = _Process.ending = SimpleQueue[int | None]()
 
@@ -194,7 +211,7 @@ def run_process(
 
     raise_open_files()
     if not any(map(os.isatty, (0, 1, 2))):
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the start reads the configuration anyway
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # startup reads the configuration anyway
 
     async def live() -> int:
         node = await build()
@@ -210,7 +227,7 @@ def run_process(
 
 
 def raise_open_files() -> None:
-    """Let this process open `OPEN_FILES_WANTED` files, or as many as the system allows."""
+    """Raise the open file limit to `OPEN_FILES_WANTED`, or to the hard limit if that is lower."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_WANTED:
         return
@@ -222,7 +239,9 @@ def raise_open_files() -> None:
 
 
 def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
-    """Exclude all objects that exist now from garbage collection, and set how often the collector runs: seldom, unless told otherwise."""
+    """Exclude all existing objects from garbage collection and set the collector's thresholds. The
+    defaults make collections rare.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(*thresholds)

@@ -1,9 +1,8 @@
-"""Collects a node's metrics, in a registry of its own, and sets up its JSON logs. Neither costs anything per
-transaction.
+"""A node's Prometheus registry and JSON logging setup. Neither adds any per-transaction cost.
 
-Numbers that the core already keeps are read when somebody scrapes (`watch`); only what is kept nowhere else is
-counted here. Blocks are counted from the core's trace: an event with the facts `settled` (int) and `rejected`
-({code: int}) is a block.
+Values that the core already tracks are read at scrape time (`watch`), and only the rest are counted
+here. Block statistics come from the core's trace events that have `settled` (int) and `rejected`
+({code: int}) fields.
 """
 
 import logging
@@ -31,17 +30,19 @@ from tallystick.node.runtime.redaction import plain
 from tallystick.node.runtime.verifiers import CheckCounters
 
 Reading = float | Mapping[str, float]
-"""One number, or one for each value of a label."""
+"""A metric value: one number, or one number per label value."""
 
 _SYNC_BUCKETS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0)
 
 
 LOG = LogOutput()
-"""Standard error, which all nodes of a process share."""
+"""The log stream on standard error, shared by all nodes in the process."""
 
 
 class Telemetry:
-    """The metrics of one node; several nodes fit into one test process."""
+    """The metrics of one node. Each instance has its own registry, so tests can run several nodes
+    in one process.
+    """
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -51,15 +52,20 @@ class Telemetry:
         self._settled = self._counter("settled", "Transactions settled in certified blocks.")
         self._rejected = Counter(
             "tallystick_rejected",
-            "Transactions whose receipt says no.",
+            "Transactions rejected in certified blocks, by reason.",
             ["reason"],
             registry=self.registry,
         )
-        self.watch("log_lines_dropped", "Log lines lost.", lambda: LOG.dropped, kind="counter")
-        self._written = self._counter("batches", "Batches of the core made durable.")
+        self.watch(
+            "log_lines_dropped",
+            "Log lines dropped because the output was slow or failed.",
+            lambda: LOG.dropped,
+            kind="counter",
+        )
+        self._written = self._counter("batches", "Write batches persisted to disk.")
         self._syncs = Histogram(
             "tallystick_sync_seconds",
-            "One group commit: database and guard, synced.",
+            "Duration of one synced group commit (database and double-sign guard).",
             buckets=_SYNC_BUCKETS,
             registry=self.registry,
         )
@@ -72,26 +78,37 @@ class Telemetry:
         label: str = "",
         kind: str = "gauge",
     ) -> None:
-        """Add a metric that is read at every scrape. `kind` is "gauge" or "counter"; with `label`, `read` returns
-        {value: number}."""
+        """Register a metric whose value is read at scrape time. `kind` is "gauge" or "counter". If
+        `label` is given, `read` returns a number for each label value.
+        """
         self._pulled.add(f"tallystick_{name}", documentation, read, label, kind)
 
     def watch_checks(self, counters: CheckCounters) -> None:
-        """Add the verifiers' counters, which the bench uses as its divisor."""
+        """Register the signature check counters, which the benchmark uses as its baseline."""
         for name, documentation, read in (
-            ("checked", "Bodies checked.", lambda: counters.checked_total),
-            ("check_cpu_seconds", "CPU of body checks.", lambda: counters.check_cpu_seconds),
-            ("sampled_signatures", "Signature checks timed alone.", lambda: counters.sampled_total),
+            ("checked", "Transactions checked.", lambda: counters.checked_total),
+            (
+                "check_cpu_seconds",
+                "CPU time spent checking transactions.",
+                lambda: counters.check_cpu_seconds,
+            ),
+            (
+                "sampled_signatures",
+                "Signature verifications sampled for timing.",
+                lambda: counters.sampled_total,
+            ),
             (
                 "sampled_signature_cpu_seconds",
-                "CPU of the signature checks timed alone.",
+                "CPU time of the sampled signature verifications.",
                 lambda: counters.sampled_cpu_seconds,
             ),
         ):
             self.watch(name, documentation, read, kind="counter")
 
     def on_trace(self, event: TraceEvent) -> None:
-        """Count a block's settled and rejected transactions; other events are ignored."""
+        """Count the settled and rejected transactions in a block's trace event. Other events are
+        ignored.
+        """
         settled = event.facts.get("settled")
         if isinstance(settled, int):
             self._settled.inc(settled)
@@ -113,7 +130,7 @@ class Telemetry:
 
 
 class _Pulled(Collector):
-    """Metrics that are read when scraped."""
+    """Collector for metrics whose values are read at scrape time."""
 
     def __init__(self) -> None:
         self._sources: list[tuple[str, str, Callable[[], Reading], str, str]] = []
@@ -139,14 +156,15 @@ class _Pulled(Collector):
 
 
 def configure_logging(node: str, level: str = "info", stream: TextIO | None = None) -> None:
-    """Write all log lines, ours and the libraries', as redacted JSON. Without a `stream` they go to standard error
-    by way of `LOG`, which neither waits nor fails; a caller's own stream is written to directly."""
+    """Configure application and library logs as redacted JSON. They are written directly to
+    `stream` if given, and otherwise to standard error through the non-blocking `LOG`.
+    """
     threshold = logging.getLevelNamesMapping()[level.upper()]
 
     def named(
         logger: object, method: str, event: structlog.typing.EventDict
     ) -> structlog.typing.EventDict:
-        """Threads that were started without a context know their node from here."""
+        """Add the node name to events from threads that have no logging context."""
         event.setdefault("node", node)
         return event
 
@@ -182,7 +200,9 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
 
 
 def _log_what_nobody_caught() -> None:
-    """Log errors that end this process or a thread, or that occur where nobody can catch them. Python would write them as many lines."""
+    """Log uncaught and unraisable exceptions as single JSON lines instead of Python's multi-line
+    tracebacks.
+    """
     log = structlog.get_logger("python")
 
     def ended(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:

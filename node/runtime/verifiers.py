@@ -1,9 +1,11 @@
-"""Checks transaction bodies on the loop's thread, in other threads, or in processes, behind one interface.
+"""Runs transaction checks inline, in threads or in processes, behind a single interface.
 
-Bodies are checked in slices of at most `SLICE`, with turns of the loop between them, so that votes overtake bodies.
-Measured: on two cores inline wins over 60 s; threads gain in short runs and cost latency; processes pay from four
-cores on. Counted here: the CPU time of all checks, and of a sample of bare signature verifications, which the bench
-divides by.
+Transactions are checked in slices of at most `SLICE`, yielding to the event loop in between so that
+votes are not delayed. In measurements on two cores, inline checking is fastest over 60 s, while
+threads help in short runs but add latency. Processes pay off from four cores.
+
+This module also measures the CPU time of all checks and of a sample of bare signature
+verifications, which the benchmark uses as its baseline.
 """
 
 import asyncio
@@ -21,39 +23,44 @@ from tallystick.network.wire.keys import verify_spend
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 
 SLICE = 256
-"""Bodies checked without a pause: about 11 ms on the machines of 2026. Larger saves nothing, smaller costs loop turns."""
+"""Transactions checked without yielding, about 11 ms on 2026 hardware. Larger slices gain nothing,
+and smaller ones cost event loop iterations.
+"""
 
 SAMPLED = 8
-"""Bodies in one sample."""
+"""Transactions per timing sample."""
 
 SAMPLE_EVERY = 8 * SLICE
-"""Bodies between two samples; sampling adds 0.4 % to the checks."""
+"""Transactions between timing samples. Sampling adds 0.4% to the cost of checks."""
 
 WORKERS_MAX = 64
-"""Threads or processes that one node may use."""
+"""Maximum number of verifier threads or processes per node."""
 
 
 class Checker(Protocol):
-    """What is needed of `node.core.pool.admission.BodyChecker`, which is pure and may be called from any one thread
-    at a time."""
+    """The interface of `node.core.pool.admission.BodyChecker`, which is pure and may be called from
+    any thread, one at a time.
+    """
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]: ...
 
 
 @dataclass(slots=True)
 class CheckCounters:
-    """What the checks have cost since the start."""
+    """Cumulative counts and CPU time of transaction checks since startup."""
 
     checked_total: int = 0
     check_cpu_seconds: float = 0.0
-    """CPU of whole checks: decode, canonical form, digest, signatures."""
+    """CPU time of complete checks: decoding, canonical form, digest and signatures."""
     sampled_total: int = 0
     sampled_cpu_seconds: float = 0.0
-    """CPU of the sampled signature verifications alone, timed in the thread that does the checks."""
+    """CPU time of the sampled signature verifications only, measured in the checking thread."""
 
 
 class Verifiers(Protocol):
-    """What the driver needs of the checks. It may run `check` up to `parallel` times at once."""
+    """The transaction checking interface that the driver uses. Up to `parallel` calls to `check`
+    may run concurrently.
+    """
 
     parallel: int
     counters: CheckCounters
@@ -61,14 +68,16 @@ class Verifiers(Protocol):
     async def check(
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
-        """Return one verdict per body, in order. `ids` are the bodies' ids, also in order."""
+        """Check transactions and return one result for each, in order. `ids` are their ids in the
+        same order.
+        """
         ...
 
     async def close(self) -> None: ...
 
 
 class InlineVerifiers:
-    """Checks on the loop's own thread."""
+    """Checks transactions on the event loop thread."""
 
     parallel = 1
 
@@ -83,7 +92,8 @@ class InlineVerifiers:
         verdicts: list[BodyVerdict] = []
         for start in range(0, len(bodies), SLICE):
             if start:
-                # Two turns of the loop: in the first it reads the sockets, in the second their readers hand the frames on.
+                # Yield twice: the first iteration reads the sockets, and the second delivers their
+                # frames.
                 await asyncio.sleep(0)
                 await asyncio.sleep(0)
             part, names = bodies[start : start + SLICE], ids[start : start + SLICE]
@@ -97,11 +107,13 @@ class InlineVerifiers:
         return tuple(verdicts)
 
     async def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing, because there are no workers to stop."""
 
 
 class PoolVerifiers:
-    """Checks in an executor: slices run side by side, verdicts come back in order."""
+    """Checks slices of transactions in parallel in an executor, and returns the results in
+    order.
+    """
 
     def __init__(
         self, executor: Executor, run: Callable[..., "_SliceResult"], parallel: int
@@ -137,8 +149,9 @@ class PoolVerifiers:
 
 
 def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
-    """Return verifiers with this many threads, which run side by side because libsecp256k1 releases the interpreter
-    while it computes. The checker must be thread-safe."""
+    """Create verifiers backed by a thread pool. The threads run in parallel because libsecp256k1
+    releases the GIL. The checker must be thread-safe.
+    """
 
     def run(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
         return _check_slice(checker, bodies, ids, sample)
@@ -148,8 +161,9 @@ def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
 
 
 def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> PoolVerifiers:
-    """Return verifiers with this many processes. `make_checker` runs once in each; it must be a module's function or
-    a partial of one."""
+    """Create verifiers backed by a process pool. `make_checker` runs once in each process and must
+    be a module-level function or a partial of one.
+    """
     _bounded(processes)
     executor = ProcessPoolExecutor(
         processes,
@@ -161,7 +175,7 @@ def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> Po
 
 
 _Cost = tuple[int, int, int, int]
-"""Bodies, CPU of their checks in ns, sampled signatures, CPU of the sample in ns."""
+"""(transactions checked, their CPU time in ns, signatures sampled, their CPU time in ns)."""
 _SliceResult = tuple[list[BodyVerdict], _Cost]
 
 _process_checker: list[Checker] = []
@@ -186,9 +200,11 @@ def _check_slice(
 
 
 def _sample(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
-    """Verify the signatures of some good bodies once more and time it: returns their number and the CPU time in ns.
+    """Re-verify the signatures of a few valid transactions, and return the signature count and CPU
+    time in ns.
 
-    The clock is read once for `SAMPLED` bodies, because reading it for each would add to what it measures.
+    The whole sample is timed at once, because reading the clock for each signature would distort
+    the result.
     """
     good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)][:SAMPLED]
     signed = [(each.digest, each.transaction.witnesses) for each in good]

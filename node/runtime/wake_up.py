@@ -1,14 +1,18 @@
-"""One timer whose deadline can be moved: it rings once, at the deadline that was set last, and never earlier."""
+"""A one-shot timer with a movable deadline. It fires at the most recently set deadline, never
+earlier.
+"""
 
 import asyncio
 from collections.abc import Callable
 
 
 class WakeUp:
-    """Calls `ring` on the running loop when the deadline has come."""
+    """A timer that calls `ring` on the event loop when its deadline is reached."""
 
     def __init__(self, clock: Callable[[], int], ring: Callable[[], None]) -> None:
-        """`clock` returns milliseconds that never jump; `ring` is called at the deadline."""
+        """Create the timer. `clock` returns monotonic milliseconds, and `ring` is called at the
+        deadline.
+        """
         self._clock = clock
         self._call = ring
         self._deadline_ms: int | None = None
@@ -16,8 +20,11 @@ class WakeUp:
         self._timer_at_ms = 0
 
     def set(self, deadline_ms: int, now_ms: int) -> None:
-        """Move the deadline to `deadline_ms`. The loop's timer is replaced only if it would ring too late: one that
-        rings too early finds that the deadline has moved, and is set again then."""
+        """Move the deadline to `deadline_ms`.
+
+        The event loop timer is replaced only if it would fire too late. If it fires too early, it
+        reschedules itself.
+        """
         self._deadline_ms = deadline_ms
         if self._timer is not None:
             if self._timer_at_ms <= deadline_ms:
@@ -39,7 +46,7 @@ class WakeUp:
             return
         now_ms = self._clock()
         if now_ms < deadline_ms:
-            # uvloop's timers may ring early, and a later deadline may have been asked for meanwhile.
+            # uvloop timers can fire early, and the deadline may have been postponed.
             self.set(deadline_ms, now_ms)
             return
         self._deadline_ms = None

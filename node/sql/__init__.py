@@ -1,1 +1,3 @@
-"""What SQLite and PostgreSQL ask of whoever keeps data in them: addresses and their options, and sentences for their faults."""
+"""Shared SQLite and PostgreSQL support: connection URLs and options, and operator-facing error
+messages.
+"""

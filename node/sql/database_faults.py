@@ -1,6 +1,7 @@
-"""What the world does to a database, as one sentence each: down, full, read-only, in use. Never a password, never a traceback.
+"""Maps operational database errors (unreachable, full, read-only, locked) to messages that contain
+no passwords or tracebacks.
 
-Decided here: which errors are the world's. All others are ours, and stay as they are.
+All other errors are treated as bugs and propagate unchanged.
 """
 
 from typing import Any, Final
@@ -8,58 +9,69 @@ from typing import Any, Final
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 UNREACHABLE: Final = (
-    "the database server cannot be reached; the books go on by themselves once it is back"
+    "the database server cannot be reached; the books service will resume automatically when "
+    "it is back"
 )
 
 POOLED: Final = (
-    "PgBouncer stands before the database and gives each transaction another connection, which the books cannot work with. Name the database server"
-    " itself: the books keep at most 12 connections open. Or let PgBouncer give this database pool_mode=session, and set its"
-    " ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit"
+    "PgBouncer is using transaction pooling, which the books service does not support. "
+    "Connect directly to the database server; the service opens at most 12 connections. "
+    "Alternatively, configure PgBouncer with pool_mode=session for this database and "
+    "ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit"
 )
-NO_SUCH_TEXT: Final = "A text has a character that no text here can have, such as NUL."
+NO_SUCH_TEXT: Final = "A text value contains an unsupported character, such as NUL."
 
 _POSTGRES: Final = {
     "08": UNREACHABLE,
-    "25006": "the database is read-only, as a replica is: set `database` to the primary, and `replica` to the other one",
+    "25006": "the database is read-only and may be a replica: set `database` to the primary and "
+    "`replica` to the replica",
     "26000": POOLED,
-    "28": "the database server refuses the user or the password. Passwords stand in ~/.pgpass or in the file that `passfile` names; it has to be there,"
-    " and nobody else may read it",
-    "3D000": "there is no such database on this server: create it first",
-    "40001": "the database server ended this read, since what it read has changed: ask again",
-    "40P01": "the database server ended this work, since two waited for each other: ask again",
+    "28": "the database server rejected the user name or password. Passwords are read from "
+    "~/.pgpass or the file set by `passfile`; check that it exists and that only its owner "
+    "can read it",
+    "3D000": "the database does not exist on this server: create it first",
+    "40001": "the database server cancelled the query because of a concurrent update: try again",
+    "40P01": "the database server cancelled the transaction because of a deadlock: try again",
     "42P05": POOLED,
-    "42501": "the user of the books may not do this in the database: let it own the database",
-    "53100": "the database server's disk is full. Nothing is lost; the books go on by themselves once there is room",
-    "53": "the database server has no room for another connection: ask again, or raise its max_connections",
-    "57014": "the database server ended this work, since it took too long",
+    "42501": "the books service's database user lacks the required privileges: make it the owner of "
+    "the database",
+    "53100": "the database server's disk is full. No data is lost; the books service will resume "
+    "automatically when space is available",
+    "53": "the database server has no free connections: try again, or raise its max_connections",
+    "57014": "the database server cancelled the query because it took too long",
     "57": UNREACHABLE,
-    "58030": "the database server's disk fails: see its log",
+    "58030": "the database server reported a disk error: see its log",
 }
-"""Beginning of an SQLSTATE → the sentence; the longest beginning that fits counts."""
+"""Messages by SQLSTATE prefix. The longest matching prefix wins."""
 
 _SQLITE: Final = {
-    "SQLITE_BUSY": "another process holds the books' database, and does not let go of it",
-    "SQLITE_CANTOPEN": "the books' database cannot be opened: look whether its folder exists, and who may write there",
-    "SQLITE_CORRUPT": "the books' database is damaged. Move it away, and it fills again by itself, but for what people have added: that is in"
-    " your last copy",
-    "SQLITE_FULL": "the disk of the books is full. Nothing is lost; they go on by themselves once there is room",
-    "SQLITE_IOERR": "the disk of the books fails: see the machine's log",
-    "SQLITE_NOTADB": "this file is not a database of the books: name another one",
-    "SQLITE_PERM": "the books may not write into their database's folder",
-    "SQLITE_READONLY": "the books' database is read-only: look who may write the file and its folder",
+    "SQLITE_BUSY": "the books database is locked by another process",
+    "SQLITE_CANTOPEN": "the books database cannot be opened: check that its folder exists and is writable",
+    "SQLITE_CORRUPT": "the books database is damaged. Move it away and it will be rebuilt from the ledger; data "
+    "that users added must be restored from your latest backup",
+    "SQLITE_FULL": "the books database's disk is full. No data is lost; the service will resume "
+    "automatically when space is available",
+    "SQLITE_IOERR": "the books database's disk reported an I/O error: see the system log",
+    "SQLITE_NOTADB": "this file is not a books database: specify a different file",
+    "SQLITE_PERM": "the books service has no permission to write to its database folder",
+    "SQLITE_READONLY": "the books database is read-only: check the permissions of the file and its folder",
 }
 
 OVERLAPPED: Final = ("23505", "40001", "40P01")
-"""SQLSTATEs after which the same work succeeds: somebody has written the same rows at that moment."""
+"""SQLSTATEs caused by a concurrent write to the same rows. A retry will succeed."""
 UNWRITABLE: Final = ("22021", "22P05")
-"""SQLSTATEs for a text that PostgreSQL cannot hold, in a question or an addition."""
+"""SQLSTATEs for text that PostgreSQL cannot store, in a query or a write."""
 
 AGAIN: Final = ("08", "40001", "42P01", "42703", "57")
-"""SQLSTATEs after which a read may succeed elsewhere: a server that is gone, a cancelled read, a replica that has not heard of a new table or column."""
+"""SQLSTATEs after which a read may succeed on another server: a lost connection, a cancelled query,
+or a replica that lacks a new table or column.
+"""
 
 
 def state_of(error: BaseException) -> str:
-    """The SQLSTATE of an error of PostgreSQL's, or 08 for a connection that there is no more; empty for any other."""
+    """Return the SQLSTATE of a PostgreSQL error, "08" for a lost connection, or an empty string for
+    any other error.
+    """
     cause: Any = getattr(error, "orig", None) or error
     state = getattr(cause, "sqlstate", None)
     if state:
@@ -69,20 +81,24 @@ def state_of(error: BaseException) -> str:
 
 
 def _is_client_fault(cause: BaseException) -> bool:
-    """asyncpg's own word for a connection that is closed, or closes while it is used."""
+    """Return whether `cause` is asyncpg's error for a closed or closing connection."""
     return any(kind.__name__ == "InterfaceError" for kind in type(cause).__mro__) and (
         "clos" in str(cause)
     )
 
 
 def sqlite_sentence(error: BaseException) -> str | None:
-    """What to tell people, or None for an error of ours."""
+    """Return the operator-facing message for a SQLite error, or None if it is not an operational
+    error.
+    """
     name = getattr(getattr(error, "orig", error), "sqlite_errorname", "")
     return next((said for known, said in _SQLITE.items() if name.startswith(known)), None)
 
 
 def postgres_sentence(error: BaseException) -> str | None:
-    """The same for a server."""
+    """Return the operator-facing message for a PostgreSQL error, or None if it is not an
+    operational error.
+    """
     state = "53" if isinstance(error, PoolTimeout) else state_of(error)
     fitting = [known for known in _POSTGRES if state.startswith(known)]
     return _POSTGRES[max(fitting, key=len)] if fitting else None

@@ -1,4 +1,6 @@
-"""Whether a folder lies on another machine: SQLite's locks and its shared memory do not reach there, and its files get damaged."""
+"""Detects network file systems, on which SQLite's locks and shared memory do not work and databases
+become corrupt.
+"""
 
 import os
 from pathlib import Path
@@ -31,7 +33,9 @@ KINDS: Final = frozenset(
 
 
 def network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
-    """The kind of network file system on which a file or folder lies or would lie, such as `nfs4`; None for a disk of this machine."""
+    """Return the type of network file system, such as `nfs4`, that holds `path`, or None for a
+    local disk. The path need not exist yet.
+    """
     folder = path.absolute()
     while not folder.exists():
         folder = folder.parent
@@ -39,7 +43,7 @@ def network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
     try:
         lines = mounts.read_text("utf-8", "replace").splitlines()
     except OSError:
-        return None  # no Linux, or no /proc
+        return None  # not Linux, or no /proc
     wanted = f"{os.major(device)}:{os.minor(device)}"
     for line in lines:
         # 36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw,errors=continue

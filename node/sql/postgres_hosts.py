@@ -1,7 +1,9 @@
-"""Connects to the one of several PostgreSQL servers that is wanted now: the primary for writes, a standby for reads.
+"""Selects and connects to one of several PostgreSQL servers: the primary for writes, or a standby
+for reads.
 
-A URL names them as psql understands it: `postgresql://user@host1:port1,host2:port2/name?target_session_attrs=read-write`. All are asked
-at once, so a machine that is down delays nobody. Not here: pools, and what is done with a connection (`database`).
+URLs use psql's multi-host syntax:
+`postgresql://user@host1:port1,host2:port2/name?target_session_attrs=read-write`. All hosts are
+tried concurrently, so an unreachable host causes no delay. `database` handles pooling and queries.
 """
 
 import asyncio
@@ -18,11 +20,11 @@ from tallystick.node.sql.database_faults import POOLED
 from tallystick.node.sql.postgres_options import Options, options_of
 
 BETTER_S: Final = 1.0
-"""For a better one to answer, once there is one that will do."""
+"""How long to wait for a preferred server after an acceptable one has responded."""
 WANTED: Final = "target_session_attrs"
 PREFER_STANDBY: Final = "prefer-standby"
 
-_PRIMARY, _FOLLOWS, _ALONE = "a primary", "a standby", "a standby that hears no primary"
+_PRIMARY, _FOLLOWS, _ALONE = "a primary", "a standby", "a standby disconnected from its primary"
 _KINDS: Final[dict[str, tuple[str, ...]]] = {
     "any": (_PRIMARY, _FOLLOWS, _ALONE),
     "read-write": (_PRIMARY,),
@@ -31,15 +33,17 @@ _KINDS: Final[dict[str, tuple[str, ...]]] = {
     "standby": (_FOLLOWS, _ALONE),
     PREFER_STANDBY: (_FOLLOWS, _PRIMARY, _ALONE),
 }
-"""What psql may ask for → kinds of servers, the best first. One that hears no primary may be hours behind."""
+"""Acceptable server roles for each `target_session_attrs` value, in order of preference. A
+disconnected standby may be hours behind.
+"""
 _ASK: Final = "select pg_is_in_recovery(), exists (select from pg_stat_wal_receiver)"
 _URL: Final = re.compile(r"([a-z]+://)([^/?]*@)?([^/?@]*)([^?]*)(\?.*)?", re.DOTALL)
 _LATE: Final[set["asyncio.Task[tuple[int, Any]]"]] = set()
-"""Attempts that another server has won."""
+"""Connection attempts still in progress after another server was chosen."""
 
 
 def url_of_each(url: str) -> list[str]:
-    """One URL for each host that this one names."""
+    """Split a multi-host URL into one URL per host."""
     scheme, user, hosts, path, query = _parts(url)
     if "," in hosts:
         return [f"{scheme}{user}{host}{path}{query}" for host in hosts.split(",")]
@@ -56,13 +60,18 @@ def url_of_each(url: str) -> list[str]:
 
 
 def _parts(url: str) -> tuple[str, ...]:
-    """The scheme, `user:password@`, hosts, path and `?query` of a URL, which give it again. urllib knows no URLs with several hosts."""
-    return present(_URL.fullmatch(url), "a URL without a scheme").groups("")
+    """Split a URL losslessly into scheme, `user:password@`, hosts, path and `?query`. urllib cannot
+    parse multi-host URLs.
+    """
+    return present(_URL.fullmatch(url), "database URL has no scheme").groups("")
 
 
 async def connect(url: str, wanted: str, settings: dict[str, str]) -> Any:
-    """A connection of asyncpg's. `wanted`: what kind of server, if the URL names several and does not say it itself.
-    `ConnectionError` while there is none of this kind."""
+    """Return an asyncpg connection to the best available server.
+
+    `wanted` is the default `target_session_attrs` for a multi-host URL. Raises `ConnectionError` if
+    no suitable server is available.
+    """
     options = options_of(url)
     urls = url_of_each(options.url)
     named = dict(parse_qsl(_parts(options.url)[-1][1:])).get(WANTED)
@@ -91,17 +100,17 @@ async def connect(url: str, wanted: str, settings: dict[str, str]) -> Any:
         for _, connection in found:
             if connection is not chosen:
                 connection.terminate()
-        for task in trying:  # cancelled, asyncpg would complain of connections that are lost
+        for task in trying:  # cancelling would make asyncpg log lost connections
             _LATE.add(task)
             task.add_done_callback(_give_up)
-    if chosen is None:  # what a person can mend comes first
+    if chosen is None:  # prefer errors that the operator can fix
         mend = [error for error in refused if not isinstance(error, OSError)]
-        raise next(iter(mend or refused), TimeoutError("no server answers"))
+        raise next(iter(mend or refused), TimeoutError("no database server responded"))
     return chosen
 
 
 def _give_up(task: "asyncio.Task[tuple[int, Any]]") -> None:
-    """Nobody needs this connection any more."""
+    """Close the connection from an attempt that finished after another server was chosen."""
     _LATE.discard(task)
     if not task.cancelled() and task.exception() is None:
         task.result()[1].terminate()
@@ -110,7 +119,9 @@ def _give_up(task: "asyncio.Task[tuple[int, Any]]") -> None:
 async def _connect(
     url: str, kinds: Sequence[str], settings: dict[str, str], options: Options
 ) -> tuple[int, Any]:
-    """(place of the server's kind among `kinds`, the connection); `ConnectionError` if it is of none."""
+    """Connect to one server and return its rank in `kinds` and the connection. Raises
+    `ConnectionError` if its role is not in `kinds`.
+    """
     import asyncpg  # type: ignore[import-untyped]  # not needed for SQLite
 
     try:
@@ -125,7 +136,7 @@ async def _connect(
         raise OperationalError(POOLED) from None
     except asyncpg.exceptions.UndefinedObjectError as refused:
         raise OperationalError(
-            f"the database server does not know an option of its address: {refused}"
+            f"the database server does not recognize an option in the connection URL: {refused}"
         ) from None
     _notice_silence(connection, options)
     if kinds == _KINDS["any"]:
@@ -142,7 +153,9 @@ async def _connect(
 
 
 def _notice_silence(connection: Any, options: Options) -> None:
-    """Have the system end a connection whose other end has vanished: by itself it would wait for a quarter of an hour."""
+    """Enable TCP keepalives and timeouts to detect a dead server. The operating system's default
+    would take about 15 minutes.
+    """
     transport = getattr(connection, "_transport", None)
     line = transport and transport.get_extra_info("socket")
     if line is None or line.family == socket.AF_UNIX:

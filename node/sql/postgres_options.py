@@ -1,7 +1,9 @@
-"""The options in the address of a PostgreSQL database, which psql knows (its manual, 34.1.2) and asyncpg only in part.
+"""Handles PostgreSQL URL options that psql supports (PostgreSQL manual, 34.1.2) but asyncpg does
+not.
 
-asyncpg hands every other one to the server as a setting, and the server refuses the connection. So those that we can follow are followed
-here, those that ask for what happens anyway are left out, and any other is named at the start. Settings of the server pass, as before.
+asyncpg sends unknown options to the server as settings, and the server then refuses the connection.
+This module implements the options that it can, drops those that match the default behavior, and
+reports the rest at startup. Real server settings are passed through.
 """
 
 import re
@@ -14,9 +16,9 @@ from urllib.parse import unquote_plus
 from tallystick.network.wire.faults import OperationalError
 
 CONNECT_S: Final = 10.0
-"""For a server to answer, unless `connect_timeout` says otherwise."""
+"""Default connection timeout, overridden by `connect_timeout`."""
 SILENT_S: Final = 10
-"""After which a connection counts as lost whose machine has vanished without a word, unless the options say otherwise."""
+"""Default time after which a connection to an unresponsive host is considered lost."""
 
 _AS_IT_IS: Final[Mapping[str, str]] = {
     "channel_binding": "disable|prefer",
@@ -30,29 +32,33 @@ _AS_IT_IS: Final[Mapping[str, str]] = {
     "sslcompression": "0|1",
     "sslsni": "1",
 }
-"""Option → its values that ask for nothing else than what a connection of ours does."""
+"""Options that can be ignored, each with a pattern for the values that match the existing
+behavior.
+"""
 _NOT_HERE: Final = frozenset(
     {"hostaddr", "require_auth", "requirepeer", "requiressl", "sslcrldir", "sslkeylogfile"}
 )
-"""Options that we cannot follow, whatever they say."""
+"""Options that are not supported with any value."""
 _URL: Final = re.compile(r"([^?]*)\??(.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What an address says beside whom to ask."""
+    """Connection options parsed from a PostgreSQL URL."""
 
     url: str
-    """The rest, for asyncpg."""
+    """The URL without the parsed options, to pass to asyncpg."""
     connect_s: float = CONNECT_S
     application: str = ""
-    """The name under which the server lists the connection; empty: the books' own."""
+    """The `application_name` shown by the server. Empty means the books service's default."""
     socket: Mapping[int, int] = field(default_factory=dict)
-    """Options of TCP, by which the system notices a silent server; none: it keeps its own."""
+    """TCP socket options for detecting a dead server. Empty means the system defaults."""
 
 
 def options_of(url: str) -> Options:
-    """Read an address. `OperationalError` names the first option that cannot be followed."""
+    """Parse the options in a PostgreSQL URL. Raises `OperationalError` for the first unsupported
+    option.
+    """
     address, query = _URL.fullmatch(url).groups()  # type: ignore[union-attr]  # any text fits
     left: list[str] = []
     ours: dict[str, str] = {}
@@ -64,7 +70,7 @@ def options_of(url: str) -> Options:
             _AS_IT_IS.get(name, ".*"), value, re.IGNORECASE | re.DOTALL
         ):
             raise OperationalError(
-                f"the address of the database says {name}={value}, which the books cannot do: leave it out"
+                f"the database URL option {name}={value} is not supported: remove it"
             )
         elif name not in _AS_IT_IS:
             left.append(part)
@@ -80,7 +86,9 @@ def options_of(url: str) -> Options:
 
 
 def _of_the_socket(numbers: Mapping[str, int]) -> dict[int, int]:
-    """As libpq sets them: 0 leaves the system's own."""
+    """Convert keepalive options to TCP socket options. As in libpq, 0 selects the system
+    default.
+    """
     if not hasattr(socket, "TCP_USER_TIMEOUT"):
         return {}
     found = {socket.TCP_USER_TIMEOUT: numbers.get("tcp_user_timeout", SILENT_S * 1000)}
@@ -96,7 +104,7 @@ def _number(name: str, value: str) -> int:
         return int(value)
     except ValueError:
         raise OperationalError(
-            f"the address of the database says {name}={value}, which is no whole number"
+            f"the database URL option {name}={value} must be an integer"
         ) from None
 
 

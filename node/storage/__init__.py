@@ -1,6 +1,6 @@
-"""Stores a node's data on disk: its database (`leveldb`; `memory` for tests), the same database sealed (`sealed_store`), and
-the guard's file (`guard_file`).
+"""On-disk storage for a node: the database (`leveldb`, or `memory` in tests), encryption at rest
+(`sealed_store`) and the double-sign guard file (`guard_file`).
 
-`overlay` holds what can be read but is not yet durable; `folder_lock` keeps a second process away. Not here: what
-the key-value pairs mean, which the core decides.
+`overlay` serves writes that are not yet durable, and `folder_lock` locks out other processes. The
+core defines what the key-value pairs mean.
 """

@@ -1,7 +1,7 @@
-/* Rows as they lie in memory: finding one among the entries of a part, and putting others in their places.
+/* In-memory table rows: look up and replace entries in a bucket.
 
-   An accelerator in the sense of PEP 399: `entries` does the same in Python where it was not compiled, and tests hold both to the same
-   results. With a million accounts each payment looks for two rows and changes them. */
+   Optional accelerator (PEP 399) for `entries`; tests check that both give the same results.
+   Every payment looks up and changes two rows among up to a million accounts. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -23,7 +23,7 @@ static Py_ssize_t part_of(const uint8_t *name)
     return (name[1] << 8 | name[2]) >> PART_SHIFT;
 }
 
-/* The page of a name, borrowed; NULL with an exception set. */
+/* Return a borrowed reference to the key's page, or NULL with an exception set. */
 static PyObject *page_of(PyObject *pages, const uint8_t *name)
 {
     PyObject *page = PyList_GetItem(pages, name[0]);
@@ -34,8 +34,9 @@ static PyObject *page_of(PyObject *pages, const uint8_t *name)
     return page;
 }
 
-/* Where the entry of a name begins in a part, and how long it is: 0, and the part's end, if it has none. The parts are our own, so an
-   entry that goes beyond its part's end is a broken invariant: -1 with an exception set. */
+/* Find the offset and length of a key's entry in a bucket. If it is absent, the offset is the
+   bucket's end and the length is 0. An entry that overruns its bucket is a broken invariant:
+   return -1 with an exception set. */
 static Py_ssize_t find(PyObject *part, const uint8_t *name, Py_ssize_t *at)
 {
     if (!PyBytes_Check(part)) {
@@ -56,7 +57,7 @@ static Py_ssize_t find(PyObject *part, const uint8_t *name, Py_ssize_t *at)
     return 0;
 }
 
-/* The row of a name, or None; NULL with an exception set. */
+/* Return the row for a key, None if it is absent, or NULL with an exception set. */
 static PyObject *found(PyObject *pages, const uint8_t *name)
 {
     Py_ssize_t at;
@@ -86,8 +87,8 @@ static PyObject *row_of(PyObject *module, PyObject *args)
     return found(pages, (const uint8_t *)name);
 }
 
-/* With a million accounts a part lies in memory that no cache holds, and so does the place that says where it is. To ask for both a few names
-   ahead takes half as long as to wait for each. */
+/* With a million accounts, both a bucket and the pointer to it miss the CPU cache. Prefetching
+   both a few keys ahead halves the lookup time. */
 enum { AHEAD = 16, LINE = 64, LINES = 5 };
 
 static const uint8_t *name_in(PyObject *key)
@@ -134,7 +135,7 @@ static PyObject *rows_of(PyObject *module, PyObject *args)
     return rows;
 }
 
-/* Give an empty page its parts; 0 with an exception set. */
+/* Allocate the buckets of an empty page. Return 0 with an exception set on failure. */
 static int open_page(PyObject *page)
 {
     PyObject *nothing = PyBytes_FromStringAndSize(NULL, 0);
@@ -145,7 +146,8 @@ static int open_page(PyObject *page)
     return good;
 }
 
-/* Put `size` bytes, an entry or nothing, in the place of the entry of this name; 0 with an exception set. */
+/* Replace the key's entry with `size` bytes, which are a new entry or empty. Return 0 with an
+   exception set on failure. */
 static int exchange(PyObject *page, const uint8_t *name, const uint8_t *entry, Py_ssize_t size)
 {
     Py_ssize_t number = part_of(name), at;
@@ -165,7 +167,8 @@ static int exchange(PyObject *page, const uint8_t *name, const uint8_t *entry, P
     return PyList_SetItem(page, number, changed) == 0;
 }
 
-/* How long the entry is that begins here, and whether its row is gone: -1 with an exception set if it is cut. */
+/* Return the length of the entry that starts here and report whether it is a deletion. Return -1
+   with an exception set if it is truncated. */
 static Py_ssize_t entry_at(const uint8_t *at, const uint8_t *end, int *gone)
 {
     *gone = end - at >= HEAD && row_size(at) == GONE;
@@ -195,7 +198,7 @@ static PyObject *rows_in(PyObject *module, PyObject *entries)
     return rows;
 }
 
-/* The entry behind this one, or the end if its head is not whole. */
+/* Return the next entry, or the end if the header is truncated. */
 static const uint8_t *next_of(const uint8_t *at, const uint8_t *end)
 {
     Py_ssize_t row = end - at < HEAD || row_size(at) == GONE ? 0 : (Py_ssize_t)row_size(at);

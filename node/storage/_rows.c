@@ -1,7 +1,7 @@
-/* What is done with every row on its way to the disk: opaque names, seals, bits of a filter.
+/* Per-row hot paths of the store: key hashing, row encryption and Bloom filter bits.
 
-   An accelerator in the sense of PEP 399: `rows` does the same in Python where it was not compiled, and tests hold both to the same
-   results. AES-GCM is OpenSSL's. BLAKE2b is written out here, for four names side by side. */
+   Optional accelerator (PEP 399) for `rows`; tests check that both give the same results.
+   AES-GCM comes from OpenSSL. BLAKE2b is implemented here to hash four keys in parallel. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -13,9 +13,9 @@
 #error "words are read as they lie in memory; without this file, Python does the work"
 #endif
 
-/* -- BLAKE2b of LANES names, with a key (RFC 7693) ------------------------------------------------------------------------------------- */
+/* Keyed BLAKE2b of LANES keys in parallel (RFC 7693) */
 
-/* Not for AVX-512, which lowers the clock of everything else. */
+/* AVX-512 is excluded because it lowers the clock speed for all other code. */
 #if defined(__x86_64__) && defined(__GNUC__) && defined(__linux__)
 #define FOR_EACH_MACHINE __attribute__((target_clones("avx2", "default")))
 #else
@@ -26,7 +26,7 @@ enum { LANES = 4, BLOCK = 128, KEY_MAX = 64, HASH = 16 };
 
 typedef uint64_t lanes __attribute__((vector_size(8 * LANES)));
 
-/* One block of each lane, and how many bytes were hashed when it ends, the key's block among them. */
+/* One block per lane, and the total bytes hashed at its end, including the key block. */
 typedef struct {
     uint8_t bytes[LANES][BLOCK];
     lanes hashed;
@@ -84,7 +84,7 @@ static void compress(lanes *state, const blocks *next, int last)
         state[word] ^= v[word] ^ v[word + 8];
 }
 
-/* The state behind the key's block, which is the same for every name. */
+/* Compute the state after the key block, which is the same for every input. */
 static void begin(lanes *state, const char *key, size_t size)
 {
     blocks first = {.hashed = (lanes){0} + BLOCK};
@@ -96,7 +96,7 @@ static void begin(lanes *state, const char *key, size_t size)
     compress(state, &first, 0);
 }
 
-/* The hashes of the first `count` lanes go to their places. */
+/* Write out the hashes of the first `count` lanes. */
 static void hash_names(const lanes *begun, const blocks *names, int count, char **places)
 {
     lanes state[8];
@@ -161,9 +161,9 @@ static PyObject *opaque_names(PyObject *module, PyObject *args)
     return hidden;
 }
 
-/* -- seals ----------------------------------------------------------------------------------------------------------------------------- */
+/* Row encryption */
 
-/* OpenSSL's libcrypto, declared here so that nobody needs its headers. */
+/* OpenSSL's libcrypto, declared here so that its headers are not required. */
 typedef struct evp_cipher_ctx_st EVP_CIPHER_CTX;
 typedef struct evp_cipher_st EVP_CIPHER;
 EVP_CIPHER_CTX *EVP_CIPHER_CTX_new(void);
@@ -178,10 +178,10 @@ enum { GET_TAG = 0x10 };
 
 enum { DATA_KEY = 32, NUMBER = 4, COUNTER = 4, SALT = 8, HEAD = NUMBER + COUNTER + SALT, TAG = 16 };
 
-/* The tuples that these come from hold them while nobody holds the interpreter's lock. */
+/* The source tuples keep these buffers alive while the GIL is released. */
 typedef struct {
     PyObject *hidden, *name, *value;
-    PyObject *sealed; /* ours; None for a row that is deleted */
+    PyObject *sealed; /* owned reference; None for a deleted row */
 } row;
 
 static void write_number(uint8_t *to, uint32_t number)
@@ -190,7 +190,7 @@ static void write_number(uint8_t *to, uint32_t number)
         to[byte] = (uint8_t)(number >> (24 - 8 * byte));
 }
 
-/* Room for the sealed row; 0 with an exception set. */
+/* Allocate the encrypted row. Return 0 with an exception set on failure. */
 static int prepare(row *one)
 {
     if (!PyBytes_Check(one->hidden) || !PyBytes_Check(one->name) || !(one->value == Py_None || PyBytes_Check(one->value))) {
@@ -206,7 +206,7 @@ static int prepare(row *one)
         PyErr_Format(PyExc_ValueError, "a name has at most %d bytes", BLOCK);
         return 0;
     }
-    if (value > INT_MAX - 1 - BLOCK) { /* libcrypto counts in int */
+    if (value > INT_MAX - 1 - BLOCK) { /* libcrypto lengths are int */
         PyErr_SetString(PyExc_OverflowError, "a value is too long to be sealed");
         return 0;
     }
@@ -214,7 +214,7 @@ static int prepare(row *one)
     return one->sealed != NULL;
 }
 
-/* Number, nonce, and what is encrypted in its place, then the tag. */
+/* Write the key number, the nonce, the ciphertext (encrypted in place) and the tag. */
 static int seal(EVP_CIPHER_CTX *context, const row *one, uint32_t number, uint32_t counter, const char *salt)
 {
     size_t name = (size_t)PyBytes_GET_SIZE(one->name), value = (size_t)PyBytes_GET_SIZE(one->value);
@@ -298,15 +298,15 @@ static PyObject *sealed_rows(PyObject *module, PyObject *args)
     return batch;
 }
 
-/* -- bits of a filter ------------------------------------------------------------------------------------------------------------------ */
+/* Bloom filter */
 
-/* The filter is far larger than the processor's cache, so all bits are called for before the first one is looked at. */
+/* The filter is much larger than the CPU cache, so prefetch all bits before reading any. */
 static int call_for(PyObject *names, const Py_buffer *bits)
 {
     size_t mask = 8 * (size_t)bits->len - 1;
     for (Py_ssize_t at = 0; at < PyTuple_GET_SIZE(names); at++) {
         PyObject *name = PyTuple_GET_ITEM(names, at);
-        if (!PyBytes_CheckExact(name)) { /* whose hash cannot fail */
+        if (!PyBytes_CheckExact(name)) { /* hashing bytes cannot fail */
             PyErr_SetString(PyExc_TypeError, "a name is bytes");
             return 0;
         }
@@ -316,7 +316,7 @@ static int call_for(PyObject *names, const Py_buffer *bits)
     return 1;
 }
 
-/* Sets the bits of all names; or, with `absent`, adds the names to it whose bit is not set. */
+/* Set the bit for every key or, if `absent` is given, collect the keys whose bit is not set. */
 static int visit(PyObject *args, PyObject *absent)
 {
     PyObject *all, *names;
@@ -366,7 +366,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_rows", .m_size = 0, .m_methods = functions};
 
-/* This machine's openssl.cnf may leave libcrypto without this cipher. Then Python does the work, whose library brings its own. */
+/* openssl.cnf may disable this cipher. The Python fallback is then used, with its bundled OpenSSL. */
 static int can_seal(void)
 {
     const uint8_t key[DATA_KEY] = {0}, nonce[COUNTER + SALT] = {0};

@@ -1,35 +1,42 @@
-"""Holds a table's rows in memory: 256 pages by the first byte of a row's name, and in each page parts by the next bits.
+"""In-memory layout of a table: 256 pages indexed by the first byte of the row key, each split into
+buckets ("parts") by the next bits.
 
-An entry is a name (20 bytes), the length of its row (4 bytes) and the row; a part is its entries, joined. To find a
-name, a part is read entry by entry and never searched as text: whoever opens an account chooses bytes in its row,
-and could put a false name there. `_entries.c` does the same faster, where it has been compiled (PEP 399); everything
-works without it. Not here: how the table is stored on disk (`resident`).
+An entry is a 20-byte key, a 4-byte length and the row. A bucket is a concatenation of entries.
+Lookups parse a bucket entry by entry and never use substring search, because an account holder
+controls some bytes of their row and could embed a fake key there.
+
+`_entries.c` is an optional accelerator (PEP 399). `resident` handles the on-disk format.
 """
 
 from typing import Final
 
 Pages = list[list[bytes]]
-"""For each of the 256 pages a list of its parts; the list is empty if the page has never had a row."""
+"""One list of buckets for each of the 256 pages. The list is empty if the page has never held a
+row.
+"""
 
 NAME_BYTES: Final = 20
-"""Names are hashes, so pages and parts are equally full."""
+"""Length of a row key. Keys are hashes, so pages and buckets fill evenly."""
 PARTS: Final = 2_048
-"""Parts of one page. A table of a million rows has about two in each part."""
+"""Buckets per page. A table of one million rows has about two rows per bucket."""
 
 _HEAD: Final = NAME_BYTES + 4
 _DELETED: Final = b"\xff" * 4
-"""Stands in place of the length if the row has been deleted."""
+"""Tombstone value of the length field for a deleted row."""
 _PART_SHIFT: Final = 16 - (PARTS - 1).bit_length()
 
 
 def entry_of(name: bytes, row: bytes | None) -> bytes:
-    """Return the entry for a name of `NAME_BYTES` and its row; `row` None marks a deleted row."""
+    """Encode a key of `NAME_BYTES` bytes and its row as an entry. A `row` of None encodes a
+    deletion.
+    """
     return name + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
 
 
 def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
-    """Return name and row of each entry; the row is None if it was deleted. Raises `ValueError` if the last entry is
-    incomplete."""
+    """Decode concatenated entries into (key, row) pairs, where a deleted row is None. Raises
+    `ValueError` if the last entry is truncated.
+    """
     rows: list[tuple[bytes, bytes | None]] = []
     at, size = 0, len(entries)
     while at < size:
@@ -46,7 +53,7 @@ def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
 
 
 def row_of(pages: Pages, name: bytes) -> bytes | None:
-    """Return the row with this name of `NAME_BYTES`, or None."""
+    """Return the row whose key is `name` (`NAME_BYTES` bytes), or None if there is none."""
     page = pages[name[0]]
     if not page:
         return None
@@ -56,15 +63,20 @@ def row_of(pages: Pages, name: bytes) -> bytes | None:
 
 
 def rows_of(pages: Pages, keys: list[bytes]) -> dict[bytes, bytes]:
-    """Return the rows that exist, by key. A key is the table's letter and a name."""
+    """Look up several keys and return the rows that exist. Each key includes the one-letter table
+    prefix.
+    """
     found = {key: row_of(pages, key[1:]) for key in keys}
     return {key: row for key, row in found.items() if row is not None}
 
 
 def take_in(pages: Pages, entries: bytes, wanted: bytes) -> None:
-    """Apply entries to the pages: each row replaces the one of the same name, and a deletion removes it. Entries of
-    pages whose byte in `wanted` (256 bytes) is 0 are skipped. Raises `ValueError` if the last entry is incomplete;
-    those before it may have been applied."""
+    """Apply encoded entries to the pages, inserting, replacing or deleting rows.
+
+    `wanted` has one byte per page; entries for a page whose byte is 0 are skipped. Raises
+    `ValueError` if the last entry is truncated, in which case earlier entries may already have been
+    applied.
+    """
     for name, row in rows_in(entries):
         if not wanted[name[0]]:
             continue
@@ -92,7 +104,9 @@ else:
 
 
 def _place(part: bytes, name: bytes) -> tuple[int, int]:
-    """Return where the entry of this name begins and ends; the part's length twice if there is none."""
+    """Return the start and end offsets of the entry for `name`. Both equal the bucket's length if
+    the key is absent.
+    """
     at, size = 0, len(part)
     while at < size:
         end = at + _HEAD + int.from_bytes(part[at + NAME_BYTES : at + _HEAD], "big")

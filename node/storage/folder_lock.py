@@ -1,5 +1,6 @@
-"""Keeps a data folder to one process, with an advisory lock that the kernel drops when the process dies, however it
-dies."""
+"""Advisory lock that limits a data folder to one process. The kernel releases the lock when the
+process exits or crashes.
+"""
 
 import fcntl
 import os
@@ -9,34 +10,39 @@ from typing import Final
 from tallystick.network.wire.faults import OperationalError
 
 IN_USE: Final = "in-use"
-"""Name of the locked file; it holds the process's id."""
+"""Name of the lock file, which contains the holder's process id."""
 
 
 class FolderInUse(OperationalError):
-    """Raised when another process uses the folder. `holder` is its process id, 0 if unknown."""
+    """Raised when another process has locked the data folder. `holder` is its process id, or 0 if
+    unknown.
+    """
 
     def __init__(self, folder: Path, holder: str) -> None:
         self.holder = int(holder) if holder.isdecimal() else 0
         super().__init__(
-            f"{folder} is in use by process {holder or 'unknown'}. Two nodes on one folder would sign against each other; "
-            f"stop that process first, or give this node a folder of its own."
+            f"{folder} is in use by process {holder or 'unknown'}. Two nodes sharing a folder "
+            "could sign conflicting messages. Stop that process first, or give this node a "
+            "separate folder."
         )
 
 
 class FolderNotWritable(OperationalError):
-    """Raised when this process may not write into the folder, or the disk takes no writes. To read only, use
-    `readable_copy`."""
+    """Raised when the data folder is not writable, because of permissions or a disk error. Use
+    `readable_copy` for read-only access.
+    """
 
     def __init__(self, folder: Path, error: OSError) -> None:
         super().__init__(
-            f"cannot write into {folder}: {error.strerror}. Whoever runs this needs the rights of the node's own user, and a disk"
-            f" that takes writes"
+            f"cannot write to {folder}: {error.strerror}. Run this command as the node's user, "
+            "and check that the disk is writable"
         )
 
 
 def lock(file: int, folder: Path, kind: int) -> None:
-    """Lock an open file (`kind`: `LOCK_EX` or `LOCK_SH`). If another process has locked it, close the file and raise
-    `FolderInUse`."""
+    """Lock an open file with `LOCK_EX` or `LOCK_SH`. If another process holds the lock, close the
+    file and raise `FolderInUse`.
+    """
     try:
         fcntl.flock(file, kind | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -46,12 +52,14 @@ def lock(file: int, folder: Path, kind: int) -> None:
 
 
 class FolderLock:
-    """Holds the lock on a data folder from construction to `release`. The file stays afterwards; only a lock on it
-    means that the folder is in use."""
+    """Exclusive lock on a data folder, held from construction until `release`. The lock file is
+    never deleted, so its existence does not mean that the folder is in use.
+    """
 
     def __init__(self, folder: Path) -> None:
-        """Lock the folder, which is created if need be. Raises `OperationalError` if another process has it (naming
-        that process), or if this one may not write there."""
+        """Lock the folder, creating it if necessary. Raises `OperationalError` if another process
+        holds the lock or the folder is not writable.
+        """
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._file = os.open(folder / IN_USE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

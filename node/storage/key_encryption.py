@@ -1,8 +1,8 @@
-"""Defines the key-encryption key, which opens a keyring (`KeyEncryption`), and implements it with a key in memory.
+"""The key-encryption key interface (`KeyEncryption`) and its in-memory implementation.
 
-Keys are wrapped with AES key wrap (RFC 3394), which tells a wrong key from a right one and needs no nonce. A key in
-a PKCS#11 token never enters this process (`token_key`). Not here: where a key comes from (`key_sources`), what is
-wrapped (`keyring`).
+Keys are wrapped with AES key wrap (RFC 3394), which detects a wrong key and needs no nonce. See
+`token_key` for keys that stay in a PKCS#11 token, `key_sources` for loading keys, and `keyring` for
+what is wrapped.
 """
 
 from collections.abc import Callable
@@ -16,14 +16,16 @@ from tallystick.network.wire.faults import invariant
 KEY_BYTES: Final = 32
 """Length of an AES-256 key."""
 ID_BYTES: Final = 8
-"""Length of a key's id: enough to tell an operator's keys apart."""
+"""Length of a key id, enough to distinguish one operator's keys."""
 
 
 _ID_LABEL: Final = b"tallystick key-encryption key"
 
 
 class KeyEncryption(Protocol):
-    """A key that wraps and unwraps other keys; it may lie outside this process."""
+    """A key that wraps and unwraps other keys. It may be stored outside this process, for example
+    in an HSM.
+    """
 
     @property
     def id(self) -> str:
@@ -32,15 +34,17 @@ class KeyEncryption(Protocol):
 
     @property
     def source(self) -> str:
-        """Where the key comes from, for messages."""
+        """The key's configured source, for use in messages."""
         ...
 
     def wrap(self, key: bytes) -> bytes:
-        """Encrypt a key of 32 bytes; returns 40 bytes."""
+        """Encrypt a 32-byte key and return the 40-byte result."""
         ...
 
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        """Decrypt a wrapped key; returns its 32 bytes, or None if it was wrapped with another key or changed."""
+        """Return the unwrapped 32-byte key, or None if it was modified or wrapped with a different
+        key.
+        """
         ...
 
 
@@ -48,7 +52,7 @@ class KeyInMemory:
     """Implements `KeyEncryption` with a key in this process's memory."""
 
     def __init__(self, key: bytes, source: str) -> None:
-        invariant(len(key) == KEY_BYTES, "a key of another size", bytes=len(key))
+        invariant(len(key) == KEY_BYTES, "key-encryption key has the wrong length", bytes=len(key))
         self._key = key
         self.source = source
         self.id = id_by_wrapping(self.wrap)
@@ -64,6 +68,9 @@ class KeyInMemory:
 
 
 def id_by_wrapping(wrap: Callable[[bytes], bytes]) -> str:
-    """Return an id for a key, made from a constant that the key wraps. A token does not show its keys, so the id
-    cannot be made from the key itself; it reveals no more of the key than one wrapped value does."""
+    """Derive a key's id by wrapping a constant and hashing the result.
+
+    A PKCS#11 token does not expose its keys, so the id cannot be computed from the key bytes. The
+    id reveals no more about the key than a single wrapped value does.
+    """
     return sha256(wrap(sha256(_ID_LABEL).digest())).digest()[:ID_BYTES].hex()

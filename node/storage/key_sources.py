@@ -1,7 +1,7 @@
 """Loads a key-encryption key from its configured source: `file:PATH`, `env:NAME` or `pkcs11:…`.
 
-Decided here: what each source looks like, and when a key file is refused. Not here: what a key does
-(`key_encryption`), the token itself (`token_key`).
+This module parses sources and validates key files. See `key_encryption` for key wrapping and
+`token_key` for PKCS#11 support.
 """
 
 import os
@@ -15,21 +15,24 @@ from tallystick.network.wire.faults import OperationalError
 from tallystick.node.storage.key_encryption import KEY_BYTES, KeyEncryption, KeyInMemory
 
 ANEW: Final = (
-    "an observer with an empty data folder, a member under its spare id; peers have the ledger"
+    "give an observer an empty data folder, or replace a validator using its spare id; the "
+    "ledger is then downloaded from peers"
 )
-"""What remains for a node whose data nobody can open; used in messages. A member cannot simply use an empty folder:
-its guard refuses that."""
+"""Recovery advice for a node whose data cannot be decrypted. A validator cannot simply use an empty
+folder, because its double-sign guard refuses to start.
+"""
 
 _WITHOUT_MODES: Final = frozenset(
     {"vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk", "cifs", "smb3"}
 )
-"""File systems on which chmod has no effect: who may read a file is set when they are mounted."""
+"""File systems on which chmod has no effect, because permissions are set by mount options."""
 
 
 def open_key(source: str, folder: Path) -> KeyEncryption:
-    """Return the key that `source` names: `file:PATH` (relative to `folder`), `env:NAME` or `pkcs11:…`.
+    """Load the key identified by `source`: `file:PATH` (relative to `folder`), `env:NAME` or
+    `pkcs11:…`.
 
-    Raises `OperationalError`, which says what is wrong with it and what to do.
+    Raises `OperationalError` if the source is invalid or the key cannot be loaded.
     """
     kind, _, rest = source.partition(":")
     match kind:
@@ -39,14 +42,17 @@ def open_key(source: str, folder: Path) -> KeyEncryption:
             text = os.environ.get(rest)
             if text is None:
                 raise OperationalError(
-                    f"the environment has no variable {rest}, which [storage] names as the key of this node's data"
+                    f"environment variable {rest} is not set; [storage] expects it to contain "
+                    "this node's encryption key"
                 )
             return KeyInMemory(_parsed(text, f"the environment variable {rest}"), source)
         case "pkcs11":
             from tallystick.node.storage.token_key import open_token_key
 
             return open_token_key(source, folder)
-    raise OperationalError(f"[storage] key is {source!r}; it wants file:PATH, env:NAME or pkcs11:…")
+    raise OperationalError(
+        f"invalid [storage] key {source!r}; expected file:PATH, env:NAME or pkcs11:…"
+    )
 
 
 def open_keys(sources: Sequence[str], folder: Path) -> tuple[KeyEncryption, ...]:
@@ -55,17 +61,19 @@ def open_keys(sources: Sequence[str], folder: Path) -> tuple[KeyEncryption, ...]
 
 
 def make_key_file(path: Path) -> None:
-    """Write a new random key to `path` (64 hex digits, mode 0600, synced), completely or not at all, and never over
-    an existing file."""
+    """Generate a random key and write it atomically to `path` (64 hex digits, mode 0600, synced).
+    Never overwrites an existing file.
+    """
     text = os.urandom(KEY_BYTES).hex() + "\n"
     try:
         write_output(path, text.encode(), private=True, replace=False)
     except FileExistsError:
         raise OperationalError(
-            f"{path} exists. A key is never overwritten: what it opens would be lost."
+            f"{path} already exists. Keys are never overwritten, because the data that they "
+            "encrypt would be lost."
         ) from None
     except OSError as error:
-        raise OperationalError(f"cannot make the key file {path}: {error.strerror}") from None
+        raise OperationalError(f"cannot create the key file {path}: {error.strerror}") from None
 
 
 def _read(path: Path) -> bytes:
@@ -75,8 +83,8 @@ def _read(path: Path) -> bytes:
             text = file.read(1024)
     except FileNotFoundError:
         raise OperationalError(
-            f"there is no key file {path}. Look first whether that is its name. If the key of this node's data is lost, they"
-            f" cannot be read: restore the file, or begin anew: {ANEW}."
+            f"key file {path} not found. Check the path first. If the key is lost, this node's "
+            f"data cannot be decrypted. Restore the file, or start over: {ANEW}."
         ) from None
     except OSError as error:
         raise OperationalError(f"cannot read the key file {path}: {error.strerror}") from None
@@ -85,11 +93,12 @@ def _read(path: Path) -> bytes:
         advice = f"chmod 600 {path}"
         if kind in _WITHOUT_MODES:
             advice = (
-                f"its file system ({kind}) keeps no modes, so move it to another one, or mount this one for the node's user alone"
-                f" (FAT: -o umask=077,uid=USER)"
+                f"its file system ({kind}) does not support file permissions, so move the key "
+                "to another file system, or mount this one for the node's user only (FAT: -o "
+                "umask=077,uid=USER)"
             )
         raise OperationalError(
-            f"{path} may be read by others than its owner (mode {mode:04o}): {advice}"
+            f"{path} is accessible to users other than its owner (mode {mode:04o}): {advice}"
         )
     return _parsed(text.decode("ascii", "replace"), str(path))
 
@@ -113,12 +122,13 @@ def _mounts() -> str:
 
 
 def _parsed(text: str, where: str) -> bytes:
-    """Return the key that `text` holds in hex. The error never quotes the text, which may be a key with one typing
-    error."""
+    """Parse a hex-encoded key. The error never quotes `text`, because it may be a real key with a
+    typo.
+    """
     try:
         key = bytes.fromhex(text.strip())
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise OperationalError(f"{where} does not hold a key: it wants 64 hex digits")
+        raise OperationalError(f"{where} does not contain a valid key: expected 64 hex digits")
     return key

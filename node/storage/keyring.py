@@ -1,12 +1,14 @@
-"""Stores the keyring, which holds the data keys of one sealed store, in a file that only the key-encryption key opens.
+"""The keyring file, which holds an encrypted store's data keys and is protected by the
+key-encryption key.
 
     key-encryption key ── AES key wrap ──► ring key ── AES-256-GCM ──► name key, data keys
 
-Each time the file is written it gets a new ring key, so the nonce of zeros is used once per key, and whoever knows
-an old key-encryption key and an old file cannot open a newer file. The folder holds the file twice. The two copies
-are written one after the other, each replaced as a whole: a crash leaves at least one whole copy, and either is
-enough, because a data key is used only once it is durable in both. Not here: how rows are sealed (`sealing`), and
-when (`sealed_store`).
+Every write generates a new ring key. The all-zero nonce is therefore used only once per key, and an
+old key-encryption key plus an old file cannot decrypt a newer file.
+
+The folder holds two copies, replaced atomically one after the other, so a crash leaves at least one
+intact. Either copy is sufficient, because a data key is used only after it is durable in both.
+`sealing` and `sealed_store` encrypt the rows.
 """
 
 import os
@@ -27,37 +29,41 @@ from tallystick.node.storage.key_sources import ANEW
 FILES: Final = ("keyring", "keyring.copy")
 FORMAT: Final = "tallystick-keyring-1"
 DATA_KEYS_MAX: Final = 16_384
-"""Data keys in one ring. Each time a store is opened and written to, it takes a new one. At 42 bytes each, the ring
-stays below 1 MB."""
+"""Maximum number of data keys in a keyring. A store adds one each time it is opened and written to.
+At 42 bytes per key, the keyring stays below 1 MB.
+"""
 DATA_KEYS_BEFORE_REWRITING: Final = 4_096
-"""From this number on the store re-encrypts itself under its newest key, so that the ring never fills: eleven
-openings a day for a year."""
+"""Number of data keys at which the store re-encrypts all rows with its newest key, so that the
+keyring never fills up. This allows eleven restarts a day for a year.
+"""
 RING_BYTES_MAX: Final = 2 * 1024 * 1024
 
 _ONCE: Final = bytes(12)
 
 
 class KeyringDamaged(OperationalError):
-    """Raised when no copy of a keyring opens although the key is right. Its message says all that can be done:
-    without the ring nothing can be repaired."""
+    """Raised when the key is correct but neither copy of the keyring can be decrypted. The data
+    cannot be repaired without the keyring, so the message lists the recovery options.
+    """
 
     def __init__(self, folder: Path, why: str) -> None:
         super().__init__(
-            f"the keyring in {folder} is damaged: {why}. Put {' or '.join(FILES)} back from a copy of this folder. Without a copy nobody can"
-            f" read the data any more, and the node begins anew: {ANEW}"
+            f"the keyring in {folder} is damaged: {why}. Restore {' or '.join(FILES)} from a "
+            "backup of this folder. Without a backup the data cannot be decrypted, and you "
+            f"must start over: {ANEW}"
         )
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The part of the file that can be read without a key."""
+    """The unencrypted header of a keyring file."""
 
     format: str
     sequence: int
-    """Grows by one each time the file is written."""
+    """Incremented each time the file is written."""
     key: str
-    """`KeyEncryption.id` of the key that opens the file."""
+    """`KeyEncryption.id` of the key that decrypts the file."""
     rewriting: bool
-    """True while some rows may still be sealed with data keys that retire."""
+    """True while some rows may still be encrypted with retired data keys."""
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -76,7 +82,7 @@ class _Ring(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     data_keys: tuple[_DataKey, ...]
     next_number: int
     retire_below: int
-    """Data keys with a lower number retire: rows sealed with them must be sealed again with a newer key."""
+    """Data keys with a lower number are retired, and their rows must be re-encrypted."""
 
 
 _encode = msgspec.json.Encoder().encode
@@ -85,7 +91,9 @@ _RING = msgspec.json.Decoder(_Ring)
 
 
 class Keyring:
-    """An open keyring. Its methods may be called from any thread; the folder's lock keeps other processes away."""
+    """A decrypted keyring. Methods are thread-safe, and the folder lock excludes other
+    processes.
+    """
 
     def __init__(
         self, folder: Path, key_encryption: KeyEncryption, ring: _Ring, sequence: int
@@ -99,10 +107,13 @@ class Keyring:
 
     @classmethod
     def create(cls, folder: Path, key_encryption: KeyEncryption) -> "Keyring":
-        """Make a new ring and store it durably. Raises `OperationalError` if the folder has one."""
+        """Create a keyring and store it durably. Raises `OperationalError` if the folder already
+        has one.
+        """
         if is_sealed(folder):
             raise OperationalError(
-                f"{folder} has a keyring. A new one would lose what the old one opens."
+                f"{folder} already has a keyring. Replacing it would make the existing data "
+                "unreadable."
             )
         made = cls(folder, key_encryption, _Ring(os.urandom(KEY_BYTES), (), 1, 0), 0)
         made._write(made._ring, key_encryption)
@@ -110,8 +121,9 @@ class Keyring:
 
     @classmethod
     def open(cls, folder: Path, candidates: Sequence[KeyEncryption]) -> "Keyring":
-        """Open the ring in `folder` with the first of these keys that fits, and return it. Both copies are whole
-        afterwards."""
+        """Decrypt the keyring in `folder` with the first matching key, and rewrite both copies so
+        that they are intact.
+        """
         ring, used, sequence = _newest(folder, candidates)
         opened = cls(folder, used, ring, sequence)
         opened._write(ring, used)
@@ -119,12 +131,12 @@ class Keyring:
 
     @property
     def key_encryption(self) -> KeyEncryption:
-        """The key that opens the file now."""
+        """The key-encryption key that currently protects the keyring."""
         return self._key_encryption
 
     @property
     def name_key(self) -> bytes:
-        """The 32-byte key that hides rows' names; it never changes during the life of the store."""
+        """The 32-byte key used to hash row keys. It never changes during the life of the store."""
         return self._ring.name_key
 
     @property
@@ -134,22 +146,25 @@ class Keyring:
 
     @property
     def retire_below(self) -> int:
-        """Data keys with a lower number retire: rows sealed with them must be sealed again with a newer key."""
+        """Data keys with a lower number are retired, and their rows must be re-encrypted."""
         return self._ring.retire_below
 
     @property
     def rewriting(self) -> bool:
-        """True while the ring still holds data keys that retire."""
+        """True while the keyring still contains retired data keys."""
         return _rewriting(self._ring)
 
     def add_data_key(self) -> tuple[int, bytes]:
-        """Add a random data key and return its number and the key. It is durable in both copies when this returns."""
+        """Generate a data key, store it durably in both keyring copies, and return its number and
+        bytes.
+        """
         with self._lock:
             ring = self._ring
             if len(ring.data_keys) >= DATA_KEYS_MAX:
                 raise OperationalError(
-                    f"the keyring in {self._folder} holds {DATA_KEYS_MAX} data keys and takes no more: stop the node "
-                    f"and let `tallystick node rekey --wait` seal its data under one key"
+                    f"the keyring in {self._folder} is full ({DATA_KEYS_MAX} data keys): stop "
+                    "the node and run `tallystick node rekey --wait` to re-encrypt its data "
+                    "with a single key"
                 )
             entry = _DataKey(ring.next_number, os.urandom(KEY_BYTES))
             retire = ring.retire_below
@@ -167,27 +182,33 @@ class Keyring:
             return entry.number, entry.key
 
     def rewrap(self, key_encryption: KeyEncryption) -> None:
-        """Wrap the ring with another key, which alone opens it from now on. All data keys so far retire."""
+        """Wrap the keyring with a new key-encryption key and retire all existing data keys. The old
+        key no longer decrypts it.
+        """
         with self._lock:
             ring = msgspec.structs.replace(self._ring, retire_below=self._ring.next_number)
             self._write(ring, key_encryption)
 
     def forget_below(self, number: int) -> None:
-        """Delete the data keys with a lower number. Call this once no row is sealed with them any more."""
+        """Delete the data keys numbered below `number`. Call this only after all their rows have
+        been re-encrypted.
+        """
         with self._lock:
             ring = self._ring
-            invariant(number <= ring.retire_below, "a key forgotten before it retired")
+            invariant(
+                number <= ring.retire_below, "attempted to delete a data key that is not retired"
+            )
             kept = tuple(entry for entry in ring.data_keys if entry.number >= number)
             self._write(msgspec.structs.replace(ring, data_keys=kept), self._key_encryption)
 
     def _write(self, ring: _Ring, key_encryption: KeyEncryption) -> None:
-        """Write a ring to both copies, one after the other, synced; only then does this object use it."""
+        """Write and sync both copies of the keyring in turn, then update the in-memory state."""
         sequence = self._sequence + 1
         head = Head(FORMAT, sequence, key_encryption.id, _rewriting(ring))
         ring_key = os.urandom(KEY_BYTES)
         sealed = AESGCM(ring_key).encrypt(_ONCE, _encode(ring), _encode(head))
         data = _encode(_File(head, key_encryption.wrap(ring_key), sealed))
-        invariant(len(data) <= RING_BYTES_MAX, "a keyring above its bound", bytes=len(data))
+        invariant(len(data) <= RING_BYTES_MAX, "keyring exceeds the size limit", bytes=len(data))
         for name in FILES:
             try:
                 _replace(self._folder / name, data)
@@ -199,8 +220,9 @@ class Keyring:
 
 
 def is_sealed(folder: Path) -> bool:
-    """Return whether the folder has a keyring, whole or not. Raises `OperationalError` if this process may not look
-    into the folder."""
+    """Return whether the folder contains a keyring, even a damaged one. Raises `OperationalError`
+    if the folder cannot be read.
+    """
     try:
         return any((folder / name).exists() for name in FILES)
     except OSError as error:
@@ -208,12 +230,16 @@ def is_sealed(folder: Path) -> bool:
 
 
 def head_of(folder: Path) -> Head:
-    """Return the head of the newest copy, which needs no key. Raises `OperationalError` if neither copy can be read."""
+    """Return the header of the newest keyring copy. No key is needed. Raises `OperationalError` if
+    neither copy can be read.
+    """
     return max((file.head for file in _files(folder)), key=lambda head: head.sequence)
 
 
 def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, KeyEncryption, int]:
-    """Return the newest ring that one of these keys opens, that key, and the highest sequence of the copies."""
+    """Return the newest keyring that a candidate key decrypts, that key, and the highest sequence
+    number of any copy.
+    """
     files = _files(folder)
     for file in sorted(files, key=lambda file: file.head.sequence, reverse=True):
         for key_encryption in candidates:
@@ -224,13 +250,14 @@ def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, K
     if not known & set(wanted):
         have = ", ".join(f"{each.source} has the id {each.id}" for each in candidates)
         raise OperationalError(
-            f"the wrong key: the data in {folder} is sealed under the key with the id {' or '.join(wanted)}, and {have}"
+            f"wrong key: the data in {folder} is encrypted with the key with the id "
+            f"{' or '.join(wanted)}, but {have}"
         )
-    raise KeyringDamaged(folder, "its key is the right one and does not open it")
+    raise KeyringDamaged(folder, "the key id matches but decryption failed")
 
 
 def _files(folder: Path) -> list[_File]:
-    """Return the copies that can be parsed, at least one."""
+    """Return the keyring copies that can be parsed. Raises `KeyringDamaged` if there are none."""
     found: list[_File] = []
     for name in FILES:
         try:
@@ -262,7 +289,7 @@ def _rewriting(ring: _Ring) -> bool:
 
 
 def _replace(path: Path, data: bytes) -> None:
-    """Replace the file completely or not at all; durable, with its folder's entry, when this returns."""
+    """Replace a file atomically, and sync both the file and its folder."""
     draft = path.with_name(path.name + ".new")
     handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     with os.fdopen(handle, "wb") as file:

@@ -1,12 +1,16 @@
-"""Stores the node's rows in one LevelDB, which implements `node.core.ports.Store`: one writer, synced batches,
-checksums verified on every read.
+"""LevelDB implementation of `node.core.ports.Store`, with a single writer, synced batches and
+checksum verification on every read.
 
-Decided here: how a read sees what is not yet durable, and that every error of the disk is an `OperationalError`,
-which stops the node. An error of a synced write is never retried: after a failed fsync the kernel may have dropped
-the pages and call the next one a success. Measured: `paranoid_checks` does not notice a flipped byte in a table;
-`verify_checksums` on the read does. `paranoid_checks` is on for another reason: without it, LevelDB opens a log with
-a flipped byte in its middle and silently leaves out whatever follows. Not here: the thread that writes
-(`node.runtime.disk_writer`), and what a power cut leaves at the end of a log (`log_tail`).
+Reads also see staged writes that are not yet durable. Every disk error raises `OperationalError`
+and stops the node. A failed synced write is never retried, because after a failed fsync the kernel
+may drop the pages and report success on the next call.
+
+In tests, `paranoid_checks` missed a flipped byte in a table, whereas `verify_checksums` caught it.
+`paranoid_checks` is enabled for another reason: without it, LevelDB opens a log that is corrupt in
+the middle and silently discards the rest.
+
+See `node.runtime.disk_writer` for the writer thread and `log_tail` for recovery after a power
+failure.
 """
 
 import threading
@@ -26,28 +30,33 @@ from tallystick.node.storage.overlay import Overlay, Pairs, flattened, merged
 from tallystick.node.storage.row_files import RowFiles
 
 WRITE_BUFFER_BYTES = 48 * 1024 * 1024
-"""Size of the table in memory before it becomes a file: about 50,000 payments. Two million payments cost LevelDB a
-tenth less than with 32 MB; with more than 48 MB, the time saved in compaction is lost again in searching the larger
-table."""
+"""Size of the memtable, about 50,000 payments. Over two million payments, LevelDB costs 10% less
+than with 32 MB. Above 48 MB, slower memtable lookups cancel out the savings in compaction.
+"""
 
 CACHE_BYTES = 32 * 1024 * 1024
-"""Cache for uncompressed blocks. The state map has its own copy in memory, so this serves lookups of ids."""
+"""Size of the block cache. The state map is already in memory, so this mainly serves id lookups."""
 
 BLOOM_BITS_PER_KEY = 10
-"""With 10 bits, about one lookup of an absent key in a hundred reads a block. Absent keys are looked up all day, to
-make sure that each payment is new."""
+"""Bloom filter size. With 10 bits, about 1% of lookups for absent keys read a block. Such lookups
+are frequent, because every payment is checked for duplicates.
+"""
 
 FILE_BYTES = 8 * 1024 * 1024
-"""Size of one table file; with the default of 2 MB one day would make a thousand files."""
+"""Size of one table file. The default of 2 MB would produce a thousand files a day."""
 
-ASK_REPAIR = ": `tallystick ledger repair` says what can be done, nothing was changed"
-"""Ends the error message about a database that does not open; `tallystick ledger repair` itself removes it."""
+ASK_REPAIR = ". Nothing was changed; run `tallystick ledger repair` to see the recovery options"
+"""Suffix of the error for a database that cannot be opened. `tallystick ledger repair` strips it
+from its own output.
+"""
 
 _UNKNOWN = object()
 
 
 class LevelStore:
-    """The node's database. Call `stage`, `release` and all reads on the loop's thread, `write` on the writer's."""
+    """The node's LevelDB database. Call `stage`, `release` and all reads on the event loop thread,
+    and `write` on the writer thread.
+    """
 
     def __init__(
         self,
@@ -58,11 +67,12 @@ class LevelStore:
         held: FolderLock | None = None,
         mostly_absent: bytes = b"",
     ) -> None:
-        """Open or create `folder`/ledger and lock the folder, unless the caller has locked it already (`held`).
+        """Open or create `folder`/ledger, and lock the folder unless the caller passes its lock as
+        `held`.
 
-        `mostly_absent` is the letter of a table that is mostly asked for names it does not have: for this table
-        `lacking` answers from a filter in memory. Raises `OperationalError` if the folder is in use, if the database
-        is damaged, or if there is none and `create` is False.
+        `mostly_absent` is the prefix of a table in which most lookups miss; `lacking` answers for
+        that table from an in-memory Bloom filter. Raises `OperationalError` if the folder is in
+        use, the database is damaged, or it does not exist and `create` is False.
         """
         path = folder / "ledger"
         if not create and not path.is_dir():
@@ -91,8 +101,8 @@ class LevelStore:
         except (plyvel.Error, OSError, OperationalError) as error:
             self._let_go()
             raise OperationalError(
-                f"cannot open the database in {path}: {_words(error)}. If this is not for want of rights or room, its files are"
-                f" damaged{ASK_REPAIR}"
+                f"cannot open the database in {path}: {_words(error)}. Unless the cause is "
+                f"permissions or disk space, its files are damaged{ASK_REPAIR}"
             ) from error
 
     def get(self, key: bytes) -> bytes | None:
@@ -108,23 +118,27 @@ class LevelStore:
         return None if row is None else self._files.whole(key, row)
 
     def lacking(self, keys: Collection[bytes]) -> set[bytes]:
-        """Implements `Store.lacking`. The keys must be of the table `mostly_absent`; without one, nothing is returned."""
+        """Return the keys that are certainly absent (`Store.lacking`). They must belong to the
+        `mostly_absent` table. Returns an empty set if no such table is configured.
+        """
         return set() if self._filter is None else self._overlay.without(self._filter.lacking(keys))
 
     def found(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
-        """Implements `Store.found`; returns nothing, because here reading many rows at once is no cheaper than one
-        by one."""
+        """Return an empty result for `Store.found`, because bulk reads from LevelDB are no faster
+        than single reads.
+        """
         return {}
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs whose keys begin with `prefix`, ascending, as they are now; what is staged later is not
-        included."""
+        """Yield the pairs whose keys start with `prefix`, in ascending order. Writes staged after
+        this call are not included.
+        """
         staged = self._overlay.under(prefix)
         pairs = self._db.iterator(prefix=prefix, verify_checksums=True, fill_cache=False)
         return merged(self._checked(pairs, prefix), staged)
 
     def after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the durable pairs after `key`, ascending; staged ones are not included."""
+        """Yield the durable pairs after `key` in ascending order, ignoring staged writes."""
         pairs = self._db.iterator(
             start=key, include_start=False, verify_checksums=True, fill_cache=False
         )
@@ -139,14 +153,15 @@ class LevelStore:
         return self._overlay.mark
 
     def write(self, batches: Sequence[Pairs]) -> None:
-        """Write these batches, in order, in one atomic, synced step. On `OperationalError` assume nothing and stop
-        the node."""
+        """Write the batches in order as one atomic, synced write. After an `OperationalError` the
+        state on disk is unknown and the node must stop.
+        """
         pairs = flattened(batches)
         try:
             if self._filter is not None:
                 self._note(self._filter, pairs)
             rows = self._files.put(pairs)
-            # As a transaction: otherwise plyvel writes a part of the batch when an exception leaves this block.
+            # Without `transaction`, plyvel writes a partial batch if this block raises.
             with self._db.write_batch(transaction=True, sync=True) as batch:
                 put, delete = batch.put, batch.delete
                 for key, value in rows.items():
@@ -158,8 +173,9 @@ class LevelStore:
             raise OperationalError(f"the database cannot write: {_words(error)}") from error
 
     def _note(self, names: NameFilter, pairs: Pairs) -> None:
-        """Tell the filter which names this write adds and deletes, before the overlay drops the rows, and let it
-        read a few old names."""
+        """Update the Bloom filter with the keys that this write adds and deletes, and load a few
+        more existing keys into it. Must run before the overlay releases the rows.
+        """
         names.renew()
         table = names.table
         changed = [key for key in pairs if key[:1] == table]
@@ -167,17 +183,20 @@ class LevelStore:
         names.add(written)
         names.drop(len(changed) - len(written))
         if names.cursor is not None:
-            # Checksums on: if a stored name were damaged, its payment could be ordered a second time.
+            # Verify checksums: a corrupt stored key could let its payment be ordered twice.
             old = (name for name, _ in self.after(names.cursor))
             names.read_on(takewhile(lambda name: name[:1] == table, old))
 
     def release(self, mark: int) -> None:
-        """Drop everything staged up to `mark` from memory, because it is durable: reads go to the database again."""
+        """Discard staged writes up to `mark`, which are now durable, so that reads go to the
+        database.
+        """
         self._overlay.release(mark)
 
     def verify(self) -> int:
-        """Read every pair, with checksums, and return their number. Raises `OperationalError` naming the first
-        damaged one."""
+        """Verify the checksum of every pair and return the number of pairs. Raises
+        `OperationalError` at the first corrupt one.
+        """
         return sum(
             1
             for _ in self._checked(self._db.iterator(verify_checksums=True, fill_cache=False), b"")
@@ -186,9 +205,12 @@ class LevelStore:
     def export(
         self, tables: Sequence[bytes], chunk_bytes: int
     ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the durable rows of these tables in chunks of about `chunk_bytes`, as they are when the first chunk
-        is asked for. Another thread may ask, one chunk at a time. Raises `OperationalError` once the store is
-        closed."""
+        """Yield the durable rows of `tables` in chunks of about `chunk_bytes`, from a snapshot
+        taken when the first chunk is requested.
+
+        Another thread may consume the chunks, one at a time. Raises `OperationalError` if the store
+        is closed.
+        """
         with self._exporting:
             self._check_open()
             snapshot = self._db.snapshot()
@@ -212,7 +234,7 @@ class LevelStore:
     ) -> list[tuple[bytes, bytes]]:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        with self._exporting:  # the database may not be closed under an iterator
+        with self._exporting:  # prevents closing the database during iteration
             self._check_open()
             for key, value in pairs:
                 rows.append((key, value))
@@ -238,7 +260,7 @@ class LevelStore:
             raise OperationalError("the database is closed")
 
     def close(self) -> None:
-        """Close the database and unlock the folder. Nothing may be written any more."""
+        """Close the database and unlock the folder. No further writes are allowed."""
         with self._exporting:
             self._closed = True
             self._db.close()
@@ -250,12 +272,13 @@ class LevelStore:
 
 
 def has_rows(path: Path) -> bool:
-    """Return whether the folder holds files of a database. If only the file CURRENT were missing, LevelDB would
-    create an empty database there and delete the existing tables."""
+    """Return whether the folder contains LevelDB tables or logs. If only the CURRENT file were
+    missing, LevelDB would create an empty database and delete the existing tables.
+    """
     return path.is_dir() and any(each.suffix in (".ldb", ".log") for each in path.iterdir())
 
 
 def _words(error: Exception) -> str:
-    """Return an error's message as text; LevelDB's messages are bytes."""
+    """Return an error's message as text, decoding it if LevelDB reported it as bytes."""
     first = error.args[0] if error.args else b""
     return first.decode("utf-8", "replace") if isinstance(first, bytes) else str(error)

@@ -1,16 +1,17 @@
-"""Repairs LevelDB's logs after a power cut: finds the end of the last whole write, and cuts off the incomplete one
-behind it.
+"""Truncates a torn write at the end of LevelDB's logs after a power failure.
 
-Of the write that was under way, some pages may be on the disk, with zeros in place of the others. LevelDB takes that
-for damage and does not open. Decided here: only that one write may be cut off. It was never acknowledged, since a write
-is acknowledged once all its pages are on the disk, and the next one begins only then. So a write with another one
-behind it was acknowledged, and damage there is refused, even where LevelDB would silently skip it (a record whose head
-is zeros, or whose length goes beyond the file). A damaged last write that lacks no page is refused, too. What a member
-has signed is compared with its guard's file afterwards (`node.core.restoring`).
+An interrupted write may leave some of its pages on disk and zeros in place of the rest. LevelDB
+treats that as corruption and refuses to open.
 
-The format: blocks of 32 KiB with records of `CRC-32C u32 ‖ length u16 ‖ kind u8 ‖ bytes`. A write that crosses the
-end of a block has several records. The manifest, which names tables and the oldest log in use, has the same format.
-Not here: checksums of other writes, which LevelDB verifies.
+Only the final write may be truncated. It was never acknowledged, because a write is acknowledged,
+and the next one starts, only after all its pages are on disk. Corruption in any earlier write is an
+error, even where LevelDB would silently skip it (a zeroed record header, or a length beyond the end
+of the file). A corrupt final write with no missing page is also an error. `node.core.restoring`
+later checks a validator's signed messages against its double-sign guard file.
+
+A log consists of 32 KiB blocks of records, each `CRC-32C u32 ‖ length u16 ‖ kind u8 ‖ bytes`. A
+write that crosses a block boundary has several records. The manifest, which lists the tables and
+the oldest live log, uses the same format. LevelDB verifies the checksums of all other writes.
 """
 
 import os
@@ -25,39 +26,42 @@ from tallystick.network.wire.faults import OperationalError
 
 BLOCK_BYTES: Final = 32 * 1024
 SECTOR_BYTES: Final = 512
-"""A disk writes at least this much as a whole or not at all."""
+"""The smallest unit that a disk writes atomically."""
 
 ROWS_PER_WRITE_MAX: Final = 1_000_000
-"""More rows than one write ever has; the first row number of the next write is at most this much higher."""
+"""Upper limit on the rows in one write, and so on the gap between the sequence numbers of
+consecutive writes.
+"""
 
 _HEAD: Final = Struct("<IHB")
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 
 _ROWS: Final = re.compile(rb"(?=[\x01\x02].{5}\0\0\0)", re.DOTALL)
-"""Finds where a write of rows may begin: the kind of its first record, then its first row's number (u64), which
-stays below 2^40."""
+"""Matches a possible start of a write in a log: the type of its first record, followed by a u64
+sequence number below 2^40.
+"""
 _ANY: Final = re.compile(rb"(?=[\x01\x02])")
-"""Finds where a write may begin in a manifest, whose writes carry no row number."""
+"""Matches a possible start of a write in a manifest, which has no sequence numbers."""
 
 _log = structlog.get_logger("storage")
 
 
 def drop_torn_write(folder: Path) -> None:
-    """Cut off the write that a power cut interrupted in the database in `folder`, durably. Does nothing if there is
-    none.
+    """Durably truncate a write that a power failure interrupted in the database in `folder`, if
+    there is one.
 
-    Raises `OperationalError` if anything is damaged that was acknowledged; no file is changed then.
+    Raises `OperationalError`, without changing any file, if an acknowledged write is corrupt.
     """
     try:
         manifest = folder / (folder / "CURRENT").read_text("ascii").strip()
         edits = manifest.read_bytes()
     except (FileNotFoundError, IsADirectoryError, UnicodeDecodeError):
-        return  # LevelDB makes a new database, or says what is missing
+        return  # LevelDB will create a database or report what is missing
     ends = {manifest: end_of_writes(edits, _ANY, manifest.name)}
     oldest = _oldest_log(edits[: ends[manifest]])
     logs = {int(each.stem): each for each in folder.glob("*.log") if each.stem.isdecimal()}
     if ends[manifest] < len(edits) and oldest not in logs:
-        raise damaged(manifest.name, ends[manifest])  # no old log: the edit was durable
+        raise damaged(manifest.name, ends[manifest])  # old log is gone, so the edit was durable
     is_last = True
     for number in sorted(logs, reverse=True):
         if number < oldest:
@@ -67,7 +71,7 @@ def drop_torn_write(folder: Path) -> None:
         if end < len(rows) and not is_last:
             raise damaged(logs[number].name, end)
         ends[logs[number]] = end
-        is_last = is_last and not rows  # a log is used only once the one before it is durable
+        is_last = is_last and not rows  # a log is used only after the previous one is durable
     for path, end in ends.items():
         _cut(path, end)
 
@@ -82,15 +86,16 @@ def _cut(path: Path, end: int) -> None:
         os.fsync(handle)
     finally:
         os.close(handle)
-    if structlog.is_configured():  # not configured: a command runs, whose output this would disturb
+    if structlog.is_configured():  # unconfigured in CLI commands, whose output must stay clean
         _log.warning("left out a write that was cut off", file=path.name, at=end, bytes=lost)
 
 
 def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
-    """Return where the last whole write of a log ends; what follows is one incomplete write.
+    """Return the offset at which the last complete write in a log ends. Anything after it is a
+    single torn write.
 
-    `beginning` finds the kind of a record that may begin a write. Raises `OperationalError` if more than the last
-    write is damaged.
+    `beginning` matches records that may start a write. Raises `OperationalError` if the corruption
+    extends beyond the last write.
     """
     begin, last, is_cut = _walked(log)
     if begin >= len(log):
@@ -103,7 +108,8 @@ def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
     for found in beginning.finditer(log, begin + _HEAD.size):
         at = found.start() - (_HEAD.size - 1)
         if rows_before is not None:
-            # LevelDB numbers rows without a gap. A payer may put such bytes into a payment, but does not know the next number.
+            # LevelDB sequence numbers have no gaps. A payer could embed a fake record in a payment,
+            # but does not know the next sequence number.
             ahead = (
                 int.from_bytes(log[at + _HEAD.size : at + _HEAD.size + 8], "little") - rows_before
             )
@@ -115,19 +121,22 @@ def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
 
 
 def _rows_up_to(log: bytes, at: int) -> int:
-    """Return the number of the first row after the whole write at `at`."""
+    """Return the first sequence number after the complete write at offset `at`."""
     first, count = Struct("<QI").unpack_from(log, at + _HEAD.size)
     return int(first + count)
 
 
 def damaged(name: str, at: int) -> OperationalError:
-    """Return the error for a log that is damaged where it had been durable."""
-    return OperationalError(f"{name} is damaged at byte {at}, in what was durable before")
+    """Build the error for corruption in a part of the log that was already durable."""
+    return OperationalError(f"{name} is damaged at byte {at}, in data that had already been synced")
 
 
 def _walked(log: bytes) -> tuple[int, int, bool]:
-    """Follow a log from record to record by their heads. Returns where the first incomplete write begins (the log's
-    length if there is none), where the write before it begins, and whether the log ends within a record."""
+    """Scan a log's record headers to find the first incomplete write.
+
+    Returns its offset (the log's length if there is none), the offset of the previous write, and
+    whether the log ends in the middle of a record.
+    """
     unpack, size = _HEAD.unpack_from, len(log)
     at = begin = last = 0
     inside = False
@@ -156,7 +165,7 @@ def _walked(log: bytes) -> tuple[int, int, bool]:
 
 
 def _lost_sector(log: bytes, begin: int) -> bool:
-    """Return whether a sector from `begin` on consists of zeros only."""
+    """Return whether any sector at or after `begin` is all zeros."""
     at = begin
     while at < len(log):
         end = at - at % SECTOR_BYTES + SECTOR_BYTES
@@ -167,7 +176,9 @@ def _lost_sector(log: bytes, begin: int) -> bool:
 
 
 def _is_whole_write(log: bytes, at: int) -> bool:
-    """Return whether all records of the write at `at`, the log's last one, have the right checksum."""
+    """Return whether every record of the log's last write, which starts at `at`, has a valid
+    checksum.
+    """
     while at + _HEAD.size <= len(log):
         if not _is_whole(log, at):
             return False
@@ -178,7 +189,7 @@ def _is_whole_write(log: bytes, at: int) -> bool:
 
 
 def _is_whole(log: bytes, at: int) -> bool:
-    """Return whether there is a record with the right checksum at `at`."""
+    """Return whether a record with a valid checksum starts at offset `at`."""
     if at % BLOCK_BYTES > BLOCK_BYTES - _HEAD.size or at + _HEAD.size > len(log):
         return False
     checksum, length, _ = _HEAD.unpack_from(log, at)
@@ -201,8 +212,9 @@ _CRC: Final = _crc_table()
 
 
 def masked_crc(data: bytes) -> int:
-    """Return the CRC-32C (RFC 3720, B.4) as LevelDB stores it: rotated and shifted, because a plain CRC of data that
-    itself holds CRCs says little."""
+    """Return the CRC-32C (RFC 3720, B.4) masked as LevelDB stores it. Masking is needed because a
+    plain CRC is weak over data that itself contains CRCs.
+    """
     crc, table = 0xFFFFFFFF, _CRC
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ crc >> 8
@@ -211,17 +223,16 @@ def masked_crc(data: bytes) -> int:
 
 
 def _oldest_log(edits: bytes) -> int:
-    """Return the number of the oldest log whose rows are not yet in a table: the last one that a manifest's edits
-    name."""
+    """Return the number of the oldest log not yet flushed to a table, which is the last log number
+    in the manifest's edits.
+    """
     number = 0
     for edit in _writes(edits):
         at = 0
         while at < len(edit):
             tag, at = _varint(edit, at)
             if tag not in _FIELDS:
-                raise OperationalError(
-                    f"the manifest has a field {tag}, which LevelDB does not write"
-                )
+                raise OperationalError(f"the LevelDB manifest contains an unknown field tag {tag}")
             for is_text in _FIELDS[tag]:
                 value, at = _varint(edit, at)
                 if is_text:
@@ -233,20 +244,20 @@ def _oldest_log(edits: bytes) -> int:
 
 _LOG_NUMBER: Final = 2
 _FIELDS: Final = {
-    1: (True,),  # the name of the comparator
+    1: (True,),  # comparator name
     _LOG_NUMBER: (False,),
-    3: (False,),  # the next file's number
-    4: (False,),  # the last row's number
-    5: (False, True),  # where the compaction of a level continues
+    3: (False,),  # next file number
+    4: (False,),  # last sequence number
+    5: (False, True),  # compaction pointer of a level
     6: (False, False),  # a deleted table
     7: (False, False, False, True, True),  # a new table: level, number, size, first and last key
-    9: (False,),  # a log of older releases of LevelDB
+    9: (False,),  # previous log number (older LevelDB releases)
 }
-"""For each tag of an edit, the parts of its field: True for a text with its length in front, False for a number."""
+"""Field layout for each edit tag: True for a length-prefixed string, False for a varint."""
 
 
 def _writes(log: bytes) -> list[bytes]:
-    """Return the content of each write; the log must be whole."""
+    """Return the payload of each write in an intact log."""
     writes: list[bytes] = []
     at = 0
     while True:
@@ -264,7 +275,7 @@ def _writes(log: bytes) -> list[bytes]:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return the number at `at`, stored in groups of seven bits, and the position after it."""
+    """Decode the varint at offset `at` and return its value and the next offset."""
     value = shift = 0
     while at < len(data):
         byte = data[at]
@@ -273,4 +284,4 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:
             return value, at
-    raise OperationalError("the manifest's last field is cut")
+    raise OperationalError("the last field of the LevelDB manifest is truncated")

@@ -1,7 +1,7 @@
-"""Implements the store and the guard's record in memory, for simulators and tests, and tells what is durable from what
-is not.
+"""In-memory store and double-sign guard record for simulators and tests.
 
-`write` makes batches durable, all or nothing; `lose_unsynced` is a crash: only what was written survives.
+The store distinguishes staged from durable data. `write` makes batches durable atomically, and
+`lose_unsynced` simulates a crash.
 """
 
 from bisect import bisect_left
@@ -15,13 +15,13 @@ _UNKNOWN = object()
 
 
 class MemoryStore:
-    """Implements `node.core.ports.Store` and the writer's `DurableStore` without a disk."""
+    """In-memory implementation of `node.core.ports.Store` and the disk writer's `DurableStore`."""
 
     def __init__(self, durable: Mapping[bytes, bytes] | None = None) -> None:
-        """`durable` holds the rows that survived an earlier life (`snapshot`)."""
+        """Create a store, optionally with the `durable` rows from an earlier `snapshot`."""
         self._durable: dict[bytes, bytes] = dict(durable or {})
         self._sorted: list[bytes] | None = None
-        """The durable keys, ascending; None if they have changed since they were sorted."""
+        """Cached sorted list of the durable keys, or None if it is stale."""
         self._overlay = Overlay()
 
     def get(self, key: bytes) -> bytes | None:
@@ -65,7 +65,7 @@ class MemoryStore:
         self._overlay.release(mark)
 
     def lose_unsynced(self) -> None:
-        """Behave like a crash: drop what was staged but not written."""
+        """Simulate a crash by discarding everything that was staged but not written."""
         self._overlay.clear()
 
     def snapshot(self) -> dict[bytes, bytes]:
@@ -89,4 +89,4 @@ class MemoryGuard:
         self._record = record
 
     def sync(self) -> None:
-        """Do nothing: a test's memory counts as durable."""
+        """Do nothing, because tests treat memory as durable."""

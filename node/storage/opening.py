@@ -1,8 +1,8 @@
-"""Opens the store of a node from its data folder: sealed if the configuration names a key, plain if it names none.
+"""Opens a node's store from its data folder, encrypted if a key is configured and unencrypted
+otherwise.
 
-Decided here: a folder is never opened as what it is not. A plain database is refused if a key is configured, and a
-sealed one if none is; the message says what to do. Also here: sealing a plain database, once, while the node is
-stopped.
+Opening fails if the folder does not match the configuration in either direction. This module also
+encrypts an existing database while the node is stopped.
 """
 
 import shutil
@@ -21,42 +21,44 @@ from tallystick.node.storage.overlay import Pairs
 from tallystick.node.storage.sealed_store import SealedStore
 
 HEIGHT_TABLES: Final = frozenset((schema.BLOCK, schema.LINK, schema.EPOCH, schema.CHECKPOINT))
-"""Tables whose names, block heights and the like, are not hidden, because they are read in order. All that a thief
-learns from them is how many blocks, epochs and checkpoints there are."""
+"""Tables whose keys, such as block heights, are not hashed because they are read in order. An
+attacker with the disk learns only the number of blocks, epochs and checkpoints.
+"""
 
 DRAFT: Final = "sealing"
-"""Folder for the sealed copy while it is being made; the next attempt deletes it."""
+"""Folder for the encrypted copy while it is being written. A retry deletes it."""
 DONE: Final = "sealed"
-"""Folder of the sealed copy once it is whole; the next attempt only moves it into place."""
+"""Folder for the completed encrypted copy. A retry only moves it into place."""
 COPIED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bytes copied per write while a plain database is sealed."""
+"""Bytes copied per write when encrypting an existing database."""
 
 NodeStore = LevelStore | SealedStore
 
 
 def open_store(folder: Path, keys: Sequence[KeyEncryption], seal_hint: str = "") -> NodeStore:
-    """Open the store in `folder`, or create it, and return it. `keys` are those that may open it; none for a plain
-    store.
+    """Open or create the store in `folder`.
 
-    A new store is sealed with the first of `keys`. `seal_hint` is the command that seals a plain database, for
-    messages.
+    `keys` are the candidate key-encryption keys, and are empty for an unencrypted store. A new
+    store is encrypted with the first one. `seal_hint` is the command that error messages suggest
+    for encrypting an existing database.
     """
     sealed = is_sealed(folder)
     if (folder / DONE).exists():
         raise OperationalError(
-            f"the data in {folder} is being sealed and not yet in its place: run {seal_hint} again"
+            f"encryption of the data in {folder} has not finished: run {seal_hint} again"
         )
     if not keys:
         if sealed:
             raise OperationalError(
-                f"the data in {folder} is sealed and the configuration names no key: set key in [storage]"
+                f"the data in {folder} is encrypted, but no key is configured: set key in [storage]"
             )
         return LevelStore(folder, mostly_absent=schema.TAKEN)
     if not sealed:
         if _is_plain(folder):
             raise OperationalError(
-                f"the data in {folder} is not sealed, or its keyring is lost, and [storage] names a key. To seal it, run "
-                f"{seal_hint}; if it was sealed before, restore {' or '.join(FILES)}."
+                f"a key is set in [storage], but the data in {folder} is not encrypted or its "
+                f"keyring is missing. To encrypt it, run {seal_hint}. If it was already "
+                f"encrypted, restore {' or '.join(FILES)}."
             )
         lock = FolderLock(folder)
         try:
@@ -72,29 +74,31 @@ def open_store(folder: Path, keys: Sequence[KeyEncryption], seal_hint: str = "")
 
 
 def sealed_store(below: LevelStore, ring: Keyring) -> SealedStore:
-    """Return the sealed store on top of a database. Every sealed ledger is opened here, so that its accounts always
-    lie in memory."""
+    """Wrap a database in an encrypted store. All encrypted ledgers are opened through this
+    function, so that their accounts table is always held in memory.
+    """
     return SealedStore(below, ring, HEIGHT_TABLES, resident=schema.ACCOUNT)
 
 
 def seal_plain(
     folder: Path, key: KeyEncryption, told: Callable[[int], None] = lambda rows: None
 ) -> int:
-    """Seal the plain database in `folder`, which no process may have open, and return the number of rows. `told` is
-    called with the number so far.
+    """Encrypt the unencrypted database in `folder` and return the number of rows.
 
-    A crash at any moment leaves the plain database or the whole sealed one; call this again to finish. The plain
-    files are deleted, which does not erase them from the disk's cells.
+    No process may have the database open. `told` is a progress callback that receives the row count
+    so far. A crash leaves either the original database or the complete encrypted one; call this
+    again to finish. The unencrypted files are deleted but not securely erased.
     """
     lock = FolderLock(folder)
     try:
         rows = 0
         if not (folder / DONE).exists():
             if is_sealed(folder):
-                raise OperationalError(f"the data in {folder} is sealed already")
+                raise OperationalError(f"the data in {folder} is already encrypted")
             if not _is_plain(folder):
                 raise OperationalError(
-                    f"there is no database in {folder}: a new one is sealed from its beginning"
+                    f"there is no database in {folder} to encrypt; a new database is encrypted "
+                    "when it is created"
                 )
             shutil.rmtree(folder / DRAFT, ignore_errors=True)
         else:
@@ -114,8 +118,9 @@ def seal_plain(
 
 
 def _copy(folder: Path, key: KeyEncryption, told: Callable[[int], None]) -> int:
-    """Copy every row of the plain database into a sealed one in `DRAFT`, read it back, and return the number of
-    rows."""
+    """Copy all rows into an encrypted database in `DRAFT`, verify the copy, and return the number
+    of rows.
+    """
     plain = LevelStore(folder)
     try:
         draft = folder / DRAFT
@@ -136,7 +141,7 @@ def _copy(folder: Path, key: KeyEncryption, told: Callable[[int], None]) -> int:
             told(rows)
             if copy.verify() != rows:
                 raise OperationalError(
-                    f"{draft} does not hold what {folder} holds; nothing was changed"
+                    f"the encrypted copy in {draft} does not match {folder}; nothing was changed"
                 )
             return rows
         finally:
@@ -151,7 +156,9 @@ def _write(store: SealedStore, batch: Pairs) -> None:
 
 
 def _put_in_place(folder: Path) -> None:
-    """Replace the plain database by the sealed copy. Safe to repeat after a crash at any step."""
+    """Replace the unencrypted database with the encrypted copy. Safe to repeat after a crash at any
+    step.
+    """
     done = folder / DONE
     if (done / "ledger").exists():
         shutil.rmtree(folder / "ledger", ignore_errors=True)
@@ -165,6 +172,7 @@ def _put_in_place(folder: Path) -> None:
 
 
 def _is_plain(folder: Path) -> bool:
-    """Return whether the folder holds a database of LevelDB. It is plain, as callers have checked that there is no
-    keyring."""
+    """Return whether the folder contains a LevelDB database. Callers have already checked that
+    there is no keyring, so it is unencrypted.
+    """
     return has_rows(folder / "ledger")

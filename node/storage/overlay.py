@@ -1,8 +1,11 @@
-"""Holds rows that were handed over for writing but are not yet durable: layers above a sorted store, newest first.
+"""Staged writes that are not yet durable, kept as layers on top of a sorted store.
 
-LevelDB returns the old value while a batch is still on its way, so every read asks these layers before the store.
-Decided here: a layer is dropped only once everything up to it is durable, so an older value never hides a newer one.
-Not here: files and threads. Reads, `stage` and `release` belong to the loop's thread, `write` to the writer's.
+LevelDB returns the old value while a batch is in flight, so reads check these layers first, newest
+to oldest. A layer is dropped only when it and all earlier layers are durable, so an old value never
+shadows a newer one.
+
+This module has no files or threads. Reads, `stage` and `release` run on the event loop thread, and
+the store's `write` runs on the writer thread.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -17,7 +20,7 @@ _ABSENT: Final = object()
 
 
 class Overlay:
-    """The staged layers. Each has a number, its mark, which grows by one."""
+    """A stack of staged write batches, each identified by a sequence number called its mark."""
 
     __slots__ = ("_layers", "_mark", "_newest_first")
 
@@ -27,7 +30,7 @@ class Overlay:
         self._newest_first: tuple[Pairs, ...] = ()
 
     def stage(self, pairs: Pairs) -> None:
-        """Add a layer. The mapping must not change any more."""
+        """Add a layer of staged writes. The caller must not modify the mapping afterwards."""
         self._mark += 1
         if pairs:
             self._layers.append((self._mark, pairs))
@@ -35,13 +38,16 @@ class Overlay:
 
     @property
     def mark(self) -> int:
-        """The mark of the newest layer. Once the batch handed over now is durable, `release` gets this mark."""
+        """The mark of the newest layer. Pass it to `release` once that layer is durable."""
         return self._mark
 
     def release(self, mark: int) -> None:
         """Drop the layers up to `mark`, because they are durable."""
         invariant(
-            mark <= self._mark, "released what was never staged", mark=mark, newest=self._mark
+            mark <= self._mark,
+            "released a mark that was never staged",
+            mark=mark,
+            newest=self._mark,
         )
         keep = [layer for layer in self._layers if layer[0] > mark]
         if len(keep) != len(self._layers):
@@ -54,7 +60,7 @@ class Overlay:
         return len(self._layers)
 
     def clear(self) -> None:
-        """Drop every layer, as a crash does."""
+        """Discard all layers, as a crash would."""
         self._layers.clear()
         self._newest_first = ()
 
@@ -67,7 +73,7 @@ class Overlay:
         return default
 
     def without(self, keys: set[bytes]) -> set[bytes]:
-        """Return those keys that are in no layer."""
+        """Return the keys that do not appear in any staged layer."""
         return keys.difference(*self._newest_first)
 
     def under(self, prefix: bytes) -> dict[bytes, bytes | None]:
@@ -81,8 +87,9 @@ class Overlay:
 def merged(
     below: Iterable[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the pairs of two sorted sources in ascending order. Where both have a key, `above` wins; its None hides
-    the pair."""
+    """Merge two sources of pairs in ascending key order. Values in `above` take precedence, and
+    None there deletes the pair.
+    """
     staged = iter(sorted(above.items()))
     waiting = next(staged, None)
     for key, value in below:
@@ -103,7 +110,9 @@ def merged(
 
 
 def flattened(batches: Sequence[Pairs]) -> Pairs:
-    """Return several batches as one; later values win, so a key that three blocks change is written once."""
+    """Merge several batches into one, keeping the last value of each key so that it is written only
+    once.
+    """
     if len(batches) == 1:
         return batches[0]
     flat: dict[bytes, bytes | None] = {}

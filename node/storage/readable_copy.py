@@ -1,10 +1,10 @@
-"""Makes a temporary copy of a data folder that may not be written: a backup on a read-only disk, or another user's
+"""Temporary copy of a read-only data folder, such as a backup on a read-only disk or another user's
 folder.
 
-LevelDB writes whenever it opens a database: it turns its log into a table. So it gets a folder of its own with links
-to the tables, which never change, and copies of the few files that do. Decided here: what is linked and what is
-copied, and that a running node's folder is refused, since its files change meanwhile. Not here: opening the copy,
-which is done as with any data folder.
+LevelDB writes whenever it opens a database, because it converts its log into a table. The copy
+therefore has symlinks to the immutable tables and real copies of the few mutable files. A running
+node's folder is refused, because its files are changing. The copy is opened like any other data
+folder.
 """
 
 import fcntl
@@ -22,12 +22,11 @@ from tallystick.node.storage.keyring import FILES
 
 @contextmanager
 def readable_copy(folder: Path) -> Iterator[Path]:
-    """Yield a temporary data folder with the same ledger and keyring, for the caller to open and read; it is deleted
+    """Yield a temporary data folder with the same ledger and keyring as `folder`, and delete it
     afterwards.
 
-    Nothing is written in `folder`, and no right to do so is needed. The copy takes as much space in the system's
-    temporary folder as the database's log has, about 50 MB. Raises `OperationalError` if a process uses `folder`, or
-    if it cannot be read.
+    `folder` is not modified and need not be writable. The copy needs as much temporary space as the
+    database log, about 50 MB. Raises `OperationalError` if `folder` is in use or unreadable.
     """
     held = _shared(folder)
     try:
@@ -46,8 +45,9 @@ def readable_copy(folder: Path) -> Iterator[Path]:
 
 
 def _shared(folder: Path) -> int | None:
-    """Lock the folder against writers and return the open file; other readers may lock it, too. Returns None if the
-    lock's file cannot be opened, as in a copy without it."""
+    """Take a shared lock on the folder to exclude writers, and return the file descriptor. Returns
+    None if the lock file cannot be opened, as in a copy that lacks it.
+    """
     try:
         file = os.open(folder / IN_USE, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -61,7 +61,7 @@ def _fill(copy: Path, folder: Path) -> None:
         if (folder / name).exists():
             shutil.copyfile(folder / name, copy / name)
     if not (folder / "ledger").exists():
-        return  # opening the copy reports it
+        return  # reported when the copy is opened
     (copy / "ledger").mkdir()
     for file in (folder / "ledger").iterdir():
         path = copy / "ledger" / file.name

@@ -1,9 +1,8 @@
-"""Lets a running node change to its new key-encryption key when its operator sends SIGUSR1 (`tallystick node rekey`
-does).
+"""Rotates a running node's key-encryption key on SIGUSR1, which `tallystick node rekey` sends.
 
-Decided here: the signal carries no data. The new key is named in the node's configuration, which is read again, so
-that somebody who can only write into the data folder cannot make the node wrap its keys for them. Not here: how the
-key is changed (`sealed_store`, `keyring`).
+The signal carries no data. The node reloads its configuration to find the new key, so write access
+to the data folder is not enough to make it use an attacker's key. `sealed_store` and `keyring`
+perform the rotation.
 """
 
 import asyncio
@@ -25,17 +24,19 @@ _log = structlog.get_logger("storage")
 
 
 class Rekeying:
-    """Waits for such requests for as long as the node runs."""
+    """Background service that handles key rotation requests while the node runs."""
 
     def __init__(self, store: SealedStore, keys: Callable[[], Sequence[KeyEncryption]]) -> None:
-        """`keys` returns the keys that are configured now; the node changes to the last one."""
+        """Create the service. `keys` returns the currently configured keys, and the node rotates to
+        the last one.
+        """
         self._store = store
         self._keys = keys
         self._asked = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def ask(self) -> None:
-        """Request a change of the key; SIGUSR1 calls this."""
+        """Request a key rotation. This is the SIGUSR1 handler."""
         self._asked.set()
 
     async def start(self) -> None:
@@ -58,7 +59,8 @@ class Rekeying:
             try:
                 key = await asyncio.to_thread(self._rekey)
             except OperationalError as error:
-                # The ring is either unchanged or already wrapped with the new key: in both cases the node can go on.
+                # The keyring is either unchanged or already wrapped with the new key, so the node
+                # can continue.
                 _log.error("not rekeyed", error=str(error))
             else:
                 _log.info("rekeyed", key=key.id, source=key.source)
@@ -66,20 +68,24 @@ class Rekeying:
     def _rekey(self) -> KeyEncryption:
         keys = self._keys()
         if not keys:
-            raise OperationalError("[storage] names no key any more")
+            raise OperationalError("[storage] no longer specifies a key")
         key = keys[-1]
         self._store.rekey(key)
         return key
 
 
 def not_yet() -> None:
-    """Ignore the signal for now. Call this before the data folder is locked, since the signal is sent to whichever
-    process has locked it: it must not end a node that starts or stops."""
+    """Ignore the key rotation signal until a handler is installed.
+
+    Call this before locking the data folder. The signal is sent to the lock holder, and must not
+    kill a node that is starting or stopping.
+    """
     if _hears_signals():
         signal.signal(SIGNAL, signal.SIG_IGN)
 
 
 def _hears_signals() -> bool:
-    """Return whether this is the main thread, which alone gets signals. Where several nodes run in one process, on
-    threads of their own, `ask` is called instead."""
+    """Return whether this is the main thread, the only one that receives signals. Nodes that run on
+    other threads are rotated by calling `ask` directly.
+    """
     return threading.current_thread() is threading.main_thread()

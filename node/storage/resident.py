@@ -1,15 +1,17 @@
-"""Keeps one whole table in memory, that of the accounts, and stores it on disk as a journal and pages.
+"""In-memory accounts table, persisted as a journal plus pages.
 
-With a million accounts nearly every payment changes two rows anywhere in the table, and LevelDB, which keeps rows
-sorted, would write the whole table again for every 20,000 payments. So each write adds only one row to the journal,
-with everything it changed in this table. In turn the 256 pages are written again from memory, at the rate at which the
-journal grows, and journal rows that every page includes by then are deleted. So the journal is hardly longer than the
-table, and a start reads both.
+With a million accounts, nearly every payment changes two rows at random positions, and LevelDB's
+compaction would rewrite the whole table every 20,000 payments. Instead, each write appends one
+journal row with all its changes to this table. The 256 pages are rewritten from memory in rotation,
+at the rate at which the journal grows, and journal rows that all pages already include are deleted.
+The journal thus stays about the size of the table, and startup reads both.
 
-The idea is Redis's append-only file beside its image; pages written in turn are a fuzzy checkpoint (Gray and Reuter
-1993, 11.4). Decided here: how rows lie in memory (140 MB for a million accounts; separate objects would need 230),
-and what is on the disk. Not here: sealing, threads, and whether rows are true, which the core checks against the
-certified state root.
+The design follows Redis's append-only file plus snapshot; writing pages in rotation is a fuzzy
+checkpoint (Gray and Reuter 1993, 11.4). A million accounts take 140 MB in memory, compared with 230
+MB as separate objects.
+
+Encryption and threading are handled elsewhere. The core verifies the rows against the certified
+state root.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -29,41 +31,48 @@ from tallystick.node.storage.entries import (
 from tallystick.node.storage.overlay import Pairs
 
 JOURNAL: Final = b"J"
-"""Journal rows. Name: this letter and the row's number (8 bytes, from 1 on, without gaps). Value: the entries that
-one write changed."""
+"""Prefix of journal rows. The key ends with an 8-byte sequence number, consecutive from 1. The
+value holds the entries that one write changed.
+"""
 PAGE: Final = b"P"
-"""Page rows. Name: this letter and the first byte of the names in the page. Value: the number of the last journal
-row that the page includes (8 bytes), and its entries."""
+"""Prefix of page rows. The key ends with the first byte of the keys in the page. The value is the
+8-byte number of the last journal row included, followed by the entries.
+"""
 
 INSIDE: Final = (JOURNAL, PAGE)
 """Tables that only this module uses."""
 
 PAGE_COST_BYTES_MIN: Final = 64 * 1024
-"""A page is written when the journal has grown by the page's size, and by this much at least: pages of small tables
-are not written with every block."""
+"""Minimum journal growth between page writes. A page is normally written once the journal has grown
+by the page's size; the minimum keeps small tables from writing a page with every block.
+"""
 
 Read = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
-"""Returns the durable rows of a table, given its letter; the journal's in ascending order."""
+"""Callback that returns the durable rows for a table prefix. Journal rows must be in ascending
+order.
+"""
 
 _ALL: Final = b"\x01" * 256
-"""For `take_in`: apply the entries of all pages."""
+"""Page mask for `take_in` that selects every page."""
 
 
 class ResidentTable:
-    """The rows of the table by name. Call `get`, `found` and `frozen` on any thread, everything else on the
-    writer's."""
+    """A table held entirely in memory. Call `get`, `found` and `frozen` on any thread and all other
+    methods on the writer thread.
+    """
 
     __slots__ = ("_first", "_included", "_next", "_next_cost_bytes", "_number", "_pages", "_row_by_row", "_unpaged_bytes", "table")  # fmt: skip
 
     def __init__(self, table: bytes, read: Read) -> None:
-        """Read the table with this letter from the disk. Raises `OperationalError` if a row of the journal is
-        missing, or an entry is incomplete."""
+        """Load the table with the prefix `table` from disk. Raises `OperationalError` if a journal
+        row is missing or an entry is truncated.
+        """
         self.table = table
         self._pages: Pages = [[] for _ in range(256)]
         self._included = [0] * 256
         """For each page, the number of the last journal row that it includes; 0 if the page was never written."""
         self._row_by_row: set[int] = set()
-        """Pages whose rows are still stored one by one, as earlier releases did."""
+        """Pages whose rows are still stored individually, in the format of earlier releases."""
         for name, page in read(PAGE):
             self._included[name[1]] = int.from_bytes(page[:8], "big")
             self._read(f"page {name[1]} of the accounts", page[8:], _ALL)
@@ -74,7 +83,8 @@ class ResidentTable:
         self._first = self._number = min(self._included)
         """The journal on disk has the rows after `_first`, up to `_number`."""
         turns, newest, owed = set(self._included), max(self._included), 0
-        # For each page, whether the next journal row is news to it. That changes only after a row with which some page ends.
+        # Mask of the pages that do not yet include the next journal row. It changes only after a
+        # row that is some page's last included row.
         wanted = bytes(256)
         for name, entries in read(JOURNAL):
             number = self._number = self._number + 1
@@ -86,8 +96,9 @@ class ResidentTable:
             owed += len(entries) if number > newest else 0
         self._turn_to(self._included.index(self._first))
         self._unpaged_bytes = min(owed, self._next_cost_bytes)
-        """By how many bytes the journal has grown for which no page was written yet. After a start it is at most the
-        cost of one page, so that the first write is not long."""
+        """Journal growth in bytes that no page write has covered yet. At startup it is capped at
+        the cost of one page, to keep the first write short.
+        """
 
     def _read(self, what: str, entries: bytes, wanted: bytes) -> None:
         try:
@@ -96,19 +107,21 @@ class ResidentTable:
             raise OperationalError(f"{what} is damaged: {error}") from error
 
     def holds(self, name: bytes) -> bool:
-        """Return whether a row with this name belongs to the table."""
+        """Return whether the key `name` belongs to this table."""
         return len(name) == NAME_BYTES + 1 and name[:1] == self.table
 
     def get(self, name: bytes) -> bytes | None:
-        """Return the row, or None. The name must belong to the table."""
+        """Return the row for `name`, or None. The key must belong to this table."""
         return row_of(self._pages, name[1:])
 
     def found(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Return the rows that exist, by name. All names must belong to the table."""
+        """Look up several keys and return the rows that exist. All keys must belong to this
+        table.
+        """
         return rows_of(self._pages, list(names))
 
     def frozen(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all rows as they are now, whatever is written while they are read."""
+        """Yield a snapshot of all rows that is unaffected by later writes."""
         pages = [page.copy() for page in self._pages]
         return self._rows(chain.from_iterable(pages))
 
@@ -118,8 +131,9 @@ class ResidentTable:
                 yield self.table + name, row
 
     def write(self, pairs: Pairs) -> Pairs:
-        """Apply a write to the table, and return the write as it goes to the disk: the rows of this table become one
-        journal row and, when due, pages."""
+        """Apply a batch to the in-memory table and return the batch to write to disk. This table's
+        rows are replaced by one journal row and any pages that are due.
+        """
         ours = [name for name in pairs if self.holds(name)]
         if not ours:
             return pairs
@@ -137,7 +151,7 @@ class ResidentTable:
         return below
 
     def _write_page(self, below: dict[bytes, bytes | None]) -> None:
-        """Add the next page to a write, and delete the journal rows that every page includes now."""
+        """Add the next page to a batch, and delete the journal rows that all pages now include."""
         number, page = self._next, b"".join(self._pages[self._next])
         below[PAGE + bytes([number])] = self._number.to_bytes(8, "big") + page
         self._included[number] = self._number
@@ -153,7 +167,7 @@ class ResidentTable:
         self._first = oldest
 
     def _turn_to(self, number: int) -> None:
-        """Choose the page that is written next, once the journal has grown by as much as the page costs."""
+        """Select the next page to write, and compute how much the journal must grow first."""
         self._next = number
         self._next_cost_bytes = max(PAGE_COST_BYTES_MIN, sum(map(len, self._pages[number])))
 

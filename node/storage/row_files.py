@@ -1,9 +1,11 @@
-"""Stores the accounts' large pages in files of their own beside the database.
+"""Stores large pages of the accounts table in separate files next to the database.
 
-LevelDB rewrites rows again and again to keep its tables sorted: a page of 500 kB, which is soon replaced, would be
-written five times. So a large page has two files, written in turn. The new file is synced before the database's
-batch, in which a short row says which of the two is valid; until that batch is durable, the other one is. Not here:
-checksums. These rows are sealed (`sealing`), so a file that was changed, cut or exchanged does not open.
+LevelDB's compaction would write a short-lived 500 kB page five times. Instead, each large page
+alternates between two files. The new file is synced first, and the database batch then stores a
+short pointer to it. Until that batch is durable, the other file remains current.
+
+The files need no checksums. Their contents are encrypted (`sealing`), so a modified, truncated or
+swapped file fails to decrypt.
 """
 
 import os
@@ -18,26 +20,31 @@ from tallystick.node.storage.overlay import Pairs
 from tallystick.node.storage.resident import PAGE
 
 ROW_BYTES_MIN: Final = 64 * 1024
-"""Smaller pages stay in the database: they are written often, and a separate sync would cost more than LevelDB does."""
+"""Minimum size of a page stored in a file. Smaller pages are written often, and a separate sync
+would cost more than keeping them in LevelDB.
+"""
 
 _PLACE: Final = Struct(">II")
-"""The short row in the database: which of the two files is valid, and the page's length. No sealed row is as short
-as this."""
+"""Pointer stored in the database: the current file (0 or 1) and the page length. Every encrypted
+row is longer than this.
+"""
 
 
 class RowFiles:
-    """The files of one database. Call `put` on the writer's thread, `whole` on any."""
+    """The page files of one database. Call `put` on the writer thread and `whole` on any thread."""
 
     def __init__(self, folder: Path, row: Callable[[bytes], bytes | None]) -> None:
-        """`folder` is the database's own, so that whoever moves or copies the database takes these files along.
-        `row` returns the database's row of a key."""
-        sync_folder(folder)  # an earlier process may have been killed before it did so
+        """Use page files in `folder`, the database's own folder, so that they are moved and copied
+        with it. `row` reads a key from the database.
+        """
+        sync_folder(folder)  # an earlier process may have been killed before syncing
         self._folder = folder
         self._row = row
 
     def put(self, pairs: Pairs) -> Pairs:
-        """Write large pages to files, and return the pairs that go to the database; files they refer to are durable
-        then. Raises `OSError` if the disk is full or broken."""
+        """Write large pages durably to files, and return the batch with pointers in their place.
+        Raises `OSError` if the disk is full or fails.
+        """
         large = {
             key: self._kept(key, row)
             for key, row in pairs.items()
@@ -50,9 +57,9 @@ class RowFiles:
         taken = _PLACE.unpack(before)[0] if _is_place(key, before) else 1
         path = self._path(key, 1 - taken)
         is_new = not path.exists()
-        # The rest of an earlier, longer page stays at the end of the file: changing its length would cost the file system a
-        # write of its own. Links are never followed: in a copy for reading (`readable_copy`) they lead to the pages of
-        # another database.
+        # The file is not truncated, because changing its length costs an extra file system write.
+        # Symlinks are not followed, because in a `readable_copy` they point to another database's
+        # pages.
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         handle = os.open(path, flags, 0o600)
         with os.fdopen(handle, "wb") as file:
@@ -72,10 +79,10 @@ class RowFiles:
             with self._path(key, which).open("rb") as file:
                 return file.read(size)
         except OSError as error:
-            raise OperationalError(f"a page of the accounts cannot be read: {error}") from error
+            raise OperationalError(f"cannot read a page of the accounts table: {error}") from error
 
     def _path(self, key: bytes, which: int) -> Path:
-        """Return the path of one of a page's two files. LevelDB leaves files with such names alone."""
+        """Return the path of one of a page's two files. LevelDB ignores files with these names."""
         return self._folder / f"page-{key.hex()}-{which}"
 
 

@@ -1,9 +1,8 @@
-"""Hides names, seals rows, and sets and tests bits of a filter: the work done for every row that is written and every
-name that is looked up.
+"""Per-row hot paths of the store: hashing keys, encrypting rows, and setting and testing Bloom
+filter bits.
 
-`_rows.c` does the same faster, where it has been compiled (PEP 399); everything works without it. Decided here: that
-both give the same results. Not here: which key and which counter are used (`sealing`), when a filter may answer
-(`name_filter`).
+`_rows.c` is an optional accelerator (PEP 399) that gives identical results. `sealing` chooses the
+keys and counters, and `name_filter` decides when a filter can be used.
 """
 
 from collections.abc import Collection, Iterable
@@ -13,15 +12,18 @@ from typing import Final
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 NAME_BYTES: Final = 16
-"""Length of a hidden name without its letter. Among 2^40 rows two names collide with a probability of 2^-49; a read
-notices it by the name inside the row."""
+"""Length of a hashed key without its table prefix. Among 2^40 rows the collision probability is
+2^-49, and a read detects a collision from the key stored inside the row.
+"""
 NAME_BYTES_MAX: Final = 128
-"""Longest name that the core may use; its longest has 65 bytes. One block of BLAKE2b."""
+"""Maximum key length, one BLAKE2b block. The longest key that the core uses has 65 bytes."""
 HEIGHT_NAME_BYTES: Final = 9
 
 
 def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) -> list[bytes]:
-    """Return `sealing.Names.opaque` of each name. `height_tables` holds the tables' letters, joined."""
+    """Apply `sealing.Names.opaque` to each key. `height_tables` is the concatenated prefixes of the
+    tables keyed by height.
+    """
     keyed = blake2b(key=name_key, digest_size=NAME_BYTES).copy
     hidden = []
     for name in names:
@@ -45,8 +47,9 @@ def sealed_rows(
     counter: int,
     salt: bytes,
 ) -> dict[bytes, bytes | None]:
-    """Return the sealed rows by opaque name, in the format that `sealing` describes. The first row is sealed with
-    `counter`, each further one with the next number."""
+    """Encrypt rows in the format described in `sealing` and return them by hashed key. The nonce
+    counter starts at `counter` and increases by one per row.
+    """
     encrypt, head = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
     batch: dict[bytes, bytes | None] = {}
     for at, (opaque, name, value) in enumerate(zip(hidden, names, values, strict=True), counter):
@@ -57,14 +60,16 @@ def sealed_rows(
 
 
 def unmarked(names: Collection[bytes], bits: bytearray) -> set[bytes]:
-    """Return the names whose bit is not set. `bits` must hold 2^n bits."""
-    # Python's hashes have a new random key in each process, so nobody can choose names that share a bit.
+    """Return the keys whose Bloom filter bit is not set. The number of bits in `bits` must be a
+    power of two.
+    """
+    # Python randomizes hashes per process, so an attacker cannot choose keys that share a bit.
     mask = 8 * len(bits) - 1
     return {name for name in names if not bits[(at := hash(name) & mask) >> 3] & 1 << (at & 7)}
 
 
 def mark(names: Collection[bytes], bits: bytearray) -> None:
-    """Set the bit of each name."""
+    """Set the Bloom filter bit for each key."""
     mask = 8 * len(bits) - 1
     for name in names:
         at = hash(name) & mask

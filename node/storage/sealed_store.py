@@ -1,11 +1,12 @@
-"""The node's store with every row sealed: implements `node.core.ports.Store` on top of a `LevelStore`, which never gets
-a row in clear.
+"""Encrypted implementation of `node.core.ports.Store` on top of a `LevelStore`, which never sees
+plaintext.
 
-Decided here: rows are sealed on the writer's thread and staged in clear in memory, so reading rows that are on their
-way costs nothing more. Re-encryption under a new key is done as part of the node's own writes, a bounded number of
-rows with each, in the same atomic batch, so that neither a second writer nor a lock is needed. A crash at any step
-leaves rows under old and new keys, all of which open; the next start begins again and skips what is done. Not here:
-keys (`keyring`), ciphers (`sealing`), the table that lies in memory (`resident`).
+Rows are staged in memory as plaintext and encrypted on the writer thread, so reading in-flight rows
+has no extra cost. After a key rotation, each of the node's writes also re-encrypts a limited number
+of rows in the same atomic batch, so no second writer or lock is needed. A crash leaves a readable
+mix of rows under old and new keys, and the next start skips the rows that are done.
+
+See `keyring` for keys, `sealing` for the ciphers and `resident` for the in-memory table.
 """
 
 import threading
@@ -29,17 +30,17 @@ from tallystick.node.storage.sealing import (
 )
 
 REWRITTEN_ROWS_MAX: Final = 256
-"""Rows re-encrypted in one write of the node: about 1 ms, so a block is hardly delayed."""
+"""Maximum rows re-encrypted per write. Takes about 1 ms, so blocks are barely delayed."""
 REWRITTEN_BYTES_MAX: Final = 1024 * 1024
-"""Bytes re-encrypted in one write; the last row may exceed this."""
+"""Maximum bytes re-encrypted per write. The last row may exceed the limit."""
 PASSED_ROWS_MAX: Final = 4_096
-"""Rows looked at in one write while searching for old ones."""
+"""Maximum rows scanned per write when searching for rows to re-encrypt."""
 
 _UNKNOWN: Final = object()
 
 
 class Below(Protocol):
-    """What is needed of the database that holds the sealed rows."""
+    """Interface of the underlying database that stores the encrypted rows."""
 
     def get(self, key: bytes) -> bytes | None: ...
     def lacking(self, keys: Collection[bytes]) -> set[bytes]: ...
@@ -53,8 +54,9 @@ class Below(Protocol):
 
 
 class SealedStore:
-    """The sealed store. Call `stage`, `release` and all reads on the loop's thread, `write` on the writer's, `rekey`
-    on any."""
+    """A store that encrypts every row. Call `stage`, `release` and all reads on the event loop
+    thread, `write` on the writer thread, and `rekey` on any thread.
+    """
 
     def __init__(
         self,
@@ -65,28 +67,30 @@ class SealedStore:
         *,
         resident: bytes | None = None,
     ) -> None:
-        """`below` is closed with this store. For `height_tables` see `sealing.Names`. `resident` is the letter of
-        the table that lies in memory."""
+        """Wrap the database `below`, which is closed with this store. See `sealing.Names` for
+        `height_tables`. `resident` is the prefix of the table held in memory.
+        """
         self._below = below
         self._ring = ring
         self._overlay = Overlay()
         self._letter = resident
         self._table: ResidentTable | None = None
-        """The table in memory. It is read when first needed, so that a ledger with damaged accounts can still be
-        opened, inspected and repaired."""
+        """The in-memory table. It is loaded lazily, so that a ledger with damaged accounts can
+        still be opened, inspected and repaired.
+        """
         self._changing = threading.Lock()
         """Held while the table in memory differs from the disk."""
         self._names = Names(ring.name_key, height_tables | {JOURNAL})
         self._opener = Opener(ring.data_keys)
         self._sealer = Sealer(self._names, self._new_key, rows_per_key_max)
         self._walked_for = 0
-        """The walk over old rows was begun for this value of `retire_below`."""
+        """The value of `retire_below` for which the current re-encryption scan started."""
         self._cursor = b""
-        """The opaque name of the last row that the walk has passed."""
+        """The hashed key of the last row that the re-encryption scan visited."""
         self._rewritten = 0
-        """Number of rows re-encrypted since the start."""
+        """Number of rows re-encrypted since startup."""
 
-    # -- the port ------------------------------------------------------------------------------------------------------
+    # Store interface
 
     def get(self, key: bytes) -> bytes | None:
         value = self._overlay.find(key, _UNKNOWN)
@@ -102,27 +106,32 @@ class SealedStore:
             return None
         name, opened = self._opener.opened(hidden, row)
         if name != key:
-            raise damaged(hidden, "it holds another name")
+            raise damaged(hidden, "it contains a different row key")
         return opened
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Implements `Store.lacking`. Not for the table in memory: use `found` there."""
+        """Return the keys that are certainly absent (`Store.lacking`). For the in-memory table, use
+        `found` instead.
+        """
         hidden = self._names.opaque_all(keys)
         absent = self._below.lacking(hidden)
-        if len(absent) == len(keys):  # nearly always: payments are new
+        if len(absent) == len(keys):  # the usual case: all payments are new
             return self._overlay.without(set(keys))
         pairs = zip(keys, hidden, strict=True)
         return self._overlay.without({name for name, opaque in pairs if opaque in absent})
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """Implements `Store.found`: returns the rows of the table in memory, except those with a newer staged value."""
+        """Bulk-read rows from the in-memory table (`Store.found`), omitting keys that have a newer
+        staged value.
+        """
         if not keys or next(iter(keys))[:1] != self._letter:
             return {}
         return (self._table or self._resident()).found(self._overlay.without(keys))
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs whose keys begin with `prefix`, as they are now. Tables named by height come in ascending
-        order, others in no order, each pair once."""
+        """Yield each current pair whose key starts with `prefix` exactly once. Tables keyed by
+        height are in ascending order; other tables are unordered.
+        """
         staged = self._overlay.under(prefix)
         pairs = self._durable(prefix)
         if not staged:
@@ -144,7 +153,7 @@ class SealedStore:
     def _resident(self) -> ResidentTable:
         with self._changing:
             if self._table is None:
-                letter = present(self._letter, "no table lies in memory")
+                letter = present(self._letter, "no in-memory table is configured")
                 self._table = ResidentTable(letter, self._read)
             return self._table
 
@@ -160,11 +169,14 @@ class SealedStore:
         return self._overlay.mark
 
     def write(self, batches: Sequence[Pairs]) -> None:
-        """Write these batches in one atomic, synced step, and re-encrypt a few old rows if any are left."""
+        """Write the batches as one atomic, synced write, and re-encrypt a few rows that still use a
+        retired key.
+        """
         self._write(batches, REWRITTEN_ROWS_MAX)
 
     def _write(self, batches: Sequence[Pairs], rows_max: int) -> None:
-        # Read once: if `rekey` runs meanwhile, this walk must not skip rows that are sealed with the key in use now.
+        # Read once: if `rekey` runs concurrently, this scan must not skip rows encrypted with the
+        # current key.
         retire_below, rewriting = self._ring.retire_below, self._ring.rewriting
         if self._sealer.number < retire_below:
             self._sealer.leave_key()
@@ -176,31 +188,35 @@ class SealedStore:
                 walked = self._walk(batch, retire_below, rows_max) if rewriting else False
                 self._below.write([batch])
             except BaseException:
-                # Nothing was written: read the table from the disk again, and begin the walk again.
+                # Nothing was written, so reload the table from disk and restart the scan.
                 self._table, self._walked_for = None, 0
                 raise
         if walked:
             self._ring.forget_below(retire_below)
 
     def release(self, mark: int) -> None:
-        """Drop everything staged up to `mark` from memory, because it is durable: reads go to the database again."""
+        """Discard staged writes up to `mark`, which are now durable, so that reads go to the
+        database.
+        """
         self._overlay.release(mark)
 
     def verify(self) -> int:
-        """Open every row on the disk, and return their number. Raises `OperationalError` naming the first that does
-        not open."""
+        """Decrypt every row on disk and return the number of rows. Raises `OperationalError` at the
+        first row that fails.
+        """
         self._table = None
         return sum(1 for _ in self._durable(b""))
 
     def export(
         self, tables: Sequence[bytes], chunk_bytes: int
     ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield rows in clear, like `LevelStore.export`; a table's rows come in no order unless it is named by
-        height."""
+        """Yield decrypted rows in chunks, like `LevelStore.export`. Rows are unordered unless the
+        table is keyed by height.
+        """
         wanted = tuple(tables)
         letters = {table[:1] for table in wanted}
         table = self._resident() if self._letter in letters else None
-        with self._changing:  # so that both show the same state
+        with self._changing:  # keeps the two snapshots consistent
             below = self._below.export(sorted(letters), chunk_bytes)
             first = next(below, [])
             resident = iter(()) if table is None else table.frozen()
@@ -215,24 +231,28 @@ class SealedStore:
                 yield opened
 
     def close(self) -> None:
-        """Close the database and unlock the folder. Nothing may be written any more."""
+        """Close the database and unlock the folder. No further writes are allowed."""
         self._below.close()
 
-    # -- keys ----------------------------------------------------------------------------------------------------------
+    # Key management
 
     @property
     def ring(self) -> Keyring:
-        """The keyring: it knows which key opens this store, and whether old rows are left to re-encrypt."""
+        """The keyring, which reports the current key-encryption key and whether re-encryption is in
+        progress.
+        """
         return self._ring
 
     def rekey(self, key_encryption: KeyEncryption) -> None:
-        """Change the key-encryption key. From now on only `key_encryption` opens the keyring; rows are re-encrypted
-        little by little, with each write."""
+        """Rotate the key-encryption key. The keyring is rewrapped immediately, and rows are
+        re-encrypted gradually with each write.
+        """
         self._ring.rewrap(key_encryption)
 
     def rewrite_all(self, rows_per_write: int = PASSED_ROWS_MAX) -> Iterator[int]:
-        """Re-encrypt all old rows now; yields the number done so far after each step. Call it on the writer's
-        thread."""
+        """Re-encrypt all rows that use a retired key, yielding the running count after each step.
+        Call this on the writer thread.
+        """
         done = 0
         while self._ring.rewriting:
             before = self._rewritten
@@ -246,10 +266,11 @@ class SealedStore:
         return number, key
 
     def _walk(self, batch: dict[bytes, bytes | None], retire_below: int, rows_max: int) -> bool:
-        """Add the next few old rows to `batch`, re-encrypted. Returns True once the last row has been passed.
+        """Re-encrypt the next few rows that use a retired key and add them to `batch`. Return True
+        when the scan is complete.
 
-        Rows that the batch itself writes or deletes are skipped. Rows before the cursor are under new keys: this
-        walk wrote them, or they were written since it began.
+        Rows that the batch already writes or deletes are skipped. All rows before the cursor use
+        new keys, because they were written by this scan or after it started.
         """
         if self._walked_for != retire_below:
             self._walked_for, self._cursor = retire_below, b""
@@ -275,7 +296,7 @@ class SealedStore:
         for hidden, row in rows:
             name, value = opened(hidden, row)
             if name != hidden and hashed(name) != hidden:
-                raise damaged(hidden, "it holds another name")
+                raise damaged(hidden, "it contains a different row key")
             if name.startswith(prefix):
                 yield name, value
 
@@ -283,7 +304,9 @@ class SealedStore:
 def _overlaid(
     below: Iterator[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield every pair once. Where both sources have a key, `above` wins; its None hides the pair."""
+    """Merge two unordered sources, yielding each key once. Values in `above` take precedence, and
+    None there deletes the pair.
+    """
     for key, value in below:
         if key not in above:
             yield key, value

@@ -1,9 +1,10 @@
-"""Uses a key-encryption key in a PKCS#11 token, named by a URI of RFC 7512; the key never leaves the token.
+"""A key-encryption key that stays inside a PKCS#11 token, identified by an RFC 7512 URI.
 
+The URI has the form
 `pkcs11:token=LABEL;object=LABEL?module-path=/usr/lib/…/module.so&pin-source=file:keys/pin`; `pin-source=env:NAME`
-works, too. The key is an AES-256 secret key with CKA_WRAP and CKA_UNWRAP; the mechanism is CKM_AES_KEY_WRAP, so the
-same key in a file opens the same keyring. Needs the package python-pkcs11, which the extra `pkcs11` names. Tested
-against SoftHSM 2.
+also works. The key must be an AES-256 secret key with CKA_WRAP and CKA_UNWRAP. The mechanism is
+CKM_AES_KEY_WRAP, so the same key in a file decrypts the same keyring. Requires python-pkcs11 (the
+`pkcs11` extra). Tested with SoftHSM 2.
 """
 
 import os
@@ -20,22 +21,25 @@ from tallystick.node.storage.key_encryption import KEY_BYTES, id_by_wrapping
 _WANTED: Final = ("token", "object", "module-path", "pin-source")
 
 _ONE_AT_A_TIME: Final = threading.RLock()
-"""Held during each call to a token, since a login, and its end, apply to the whole process."""
+"""Held during every token call, because login state is shared by the whole process."""
 
 
 class _Logins:
-    """Counts this process's logins. A new login means that all earlier sessions had ended. Their numbers may then be
-    given to other objects, so an old session could find another key under the number of its own."""
+    """Counts this process's token logins, to detect stale sessions.
+
+    A new login means that all earlier sessions have ended. Their object handles may be reused, so a
+    stale handle could refer to a different key.
+    """
 
     number = 0
 
 
 class TokenKey:
-    """Implements `key_encryption.KeyEncryption` with a session of the token.
+    """Implementation of `key_encryption.KeyEncryption` that uses a PKCS#11 session.
 
-    A session ends when its token is taken out, or when a network HSM restarts: the next call begins another one.
-    Keys to wrap pass through the token as objects of the session, which can be read in clear, so each is destroyed
-    before its call returns.
+    A session ends when the token is removed or a network HSM restarts, and the next call opens a
+    new one. Keys pass through the token as readable session objects, so each is destroyed before
+    the call returns.
     """
 
     def __init__(
@@ -45,7 +49,9 @@ class TokenKey:
         source: str,
         again: Callable[[], tuple[Any, Any]] | None = None,
     ) -> None:
-        """`again` returns a new session and the key in it; if None, calls fail once the session has ended."""
+        """Wrap an open session and key. `again` reconnects and returns a new pair; without it,
+        calls fail once the session ends.
+        """
         self._session = session
         self._key = key
         self._again = again
@@ -86,7 +92,7 @@ class TokenKey:
         return value if len(value) == KEY_BYTES else None
 
     def _done(self, call: Callable[[], bytes]) -> bytes:
-        """Return what `call` returns, in a new session if the old one has ended."""
+        """Run `call` and return its result, reconnecting if the token session has ended."""
         import pkcs11
 
         if self._again is not None and self._login != _Logins.number:
@@ -100,15 +106,18 @@ class TokenKey:
         return call()
 
     def _begin(self, again: Callable[[], tuple[Any, Any]]) -> None:
-        """Begin a new session. Raises `OperationalError` if the token has another key under this name now: what it
-        wrapped, nobody could open."""
+        """Open a new session. Raises `OperationalError` if the label now refers to a different key,
+        because anything wrapped with that key could not be recovered.
+        """
         self._session, self._key = again()
         if id_by_wrapping(self._wrapped) != self.id:
-            raise OperationalError(f"the token has another key now under the name {self.source}")
+            raise OperationalError(
+                f"{self.source} now refers to a different key in the PKCS#11 token"
+            )
         self._login = _Logins.number
 
     def _lives(self) -> bool:
-        """Return whether the session still finds the key."""
+        """Return whether the session can still access the key."""
         import pkcs11
 
         try:
@@ -153,8 +162,9 @@ class TokenKey:
 
 @contextmanager
 def _destroyed(made: Any) -> Iterator[Any]:
-    """Yield an object of a session, and destroy it afterwards. If the session has ended by then, the object is gone
-    with it."""
+    """Yield a session object and destroy it afterwards. Errors are ignored, because an object
+    disappears when its session ends.
+    """
     import pkcs11
 
     try:
@@ -165,8 +175,9 @@ def _destroyed(made: Any) -> Iterator[Any]:
 
 
 def open_token_key(source: str, folder: Path) -> TokenKey:
-    """Return the key that the URI names. Raises `OperationalError`, which says what is missing but never quotes a
-    PIN."""
+    """Open the key identified by a PKCS#11 URI. Raises `OperationalError` on failure; the message
+    never includes the PIN.
+    """
     wanted = _parts(source)
     try:
         import pkcs11
@@ -201,7 +212,7 @@ def _parts(source: str) -> dict[str, str]:
     parts = {name: unquote(value) for name, value in parts.items()} | dict(parse_qsl(query))
     missing = [name for name in _WANTED if not parts.get(name)]
     if missing:
-        raise OperationalError(f"the key's URI {source!r} names no {', no '.join(missing)}")
+        raise OperationalError(f"PKCS#11 URI {source!r} has no {', no '.join(missing)}")
     return parts
 
 
@@ -209,7 +220,9 @@ def _pin(source: str, folder: Path) -> str:
     kind, _, rest = source.partition(":")
     if kind == "env":
         if (pin := os.environ.get(rest)) is None:
-            raise OperationalError(f"the environment has no variable {rest}, the token's PIN")
+            raise OperationalError(
+                f"environment variable {rest} is not set; it must contain the PKCS#11 token's PIN"
+            )
         return pin
     try:
         return (folder / (rest if kind == "file" else source)).read_text().strip()

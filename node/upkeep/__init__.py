@@ -1,5 +1,7 @@
-"""Maintains a node's ledger while the node is stopped: verify and compare, back up and restore, prune, join, repair.
+"""Offline maintenance of a node's ledger: verify, compare, back up, restore, prune, join and
+repair.
 
-Only certificates are trusted here: not this node's own disk, nor a peer, nor a backup. What this node has promised
-(votes, the guard, payments that it holds for others) is read and copied unchanged; if it is damaged, the call fails.
+Only quorum certificates are trusted, never the local disk, a peer or a backup. The node's own
+commitments (votes, the double-sign guard record, and payments stored for other nodes) are copied
+unchanged. If they are damaged, the operation fails.
 """

@@ -1,14 +1,17 @@
-"""Makes a new ledger beside the one in use and then exchanges the two: the last part of `repair`, `restore` and `join`.
+"""Builds a new ledger in a staging folder and swaps it with the current one, as the final step of
+`repair`, `restore` and `join`.
 
-```
-data/ledger           the ledger in use          1  data/repair/ledger is made, in synced batches, and verified
-data/repair/ledger    the new ledger             2  data/repair/ready is written: the new one is whole, the old one goes to old-1
-data/old-1/ledger     the ledger used before     3  ledger → old-1/ledger, repair/ledger → ledger, repair is removed
-```
-A sealed ledger and its keyring are moved together.
+The steps, with `repair` as the example:
 
-Decided here: whenever the power fails, the next call finds out which step is due and goes on from there. Before a node
-starts, `unfinished` must be asked. Nothing that was a ledger in use is ever deleted.
+- Build `data/repair/ledger` in synced batches and verify it.
+- Write `data/repair/ready`, which marks the new ledger as complete and names the folder for the old
+  one, such as `old-1`.
+- Move `data/ledger` to `data/old-1/ledger`, move `data/repair/ledger` to `data/ledger`, and remove
+  `data/repair`.
+
+An encrypted ledger is moved together with its keyring. After a power failure at any point, the next
+call resumes at the right step. A node must check `unfinished` before it starts. A ledger that was
+in use is never deleted.
 """
 
 from pathlib import Path
@@ -22,12 +25,12 @@ AGAIN = {
     "restore": "`tallystick ledger restore`",
     "join": "the node with `--join`",
 }
-"""For each folder in which a new ledger is made, what to run again after an interruption."""
+"""The command to rerun after an interruption, for each staging folder."""
 READY = "ready"
 
 
 class Aside:
-    """The folder `name` in a data folder, in which a new ledger is made."""
+    """A staging folder inside the data folder, in which a replacement ledger is built."""
 
     def __init__(self, folder: Folder, name: str) -> None:
         self._folder = folder
@@ -36,18 +39,20 @@ class Aside:
 
     @property
     def exists(self) -> bool:
-        """Whether a new ledger was begun. A crash may leave an empty folder of one that was given up or has been put
-        into place; that does not count."""
+        """Whether a replacement ledger has been started. An empty staging folder left by a crash
+        does not count.
+        """
         return self._folder.has(self._name) and bool(self._folder.names(self._name))
 
     @property
     def ready(self) -> bool:
-        """Whether the new ledger is whole, and only the exchange is left to do."""
+        """Whether the replacement ledger is complete and only the swap remains."""
         return self._folder.has(self._ready)
 
     def open(self, *, anew: bool = False) -> WritableStore:
-        """Open and return the new ledger as far as it has come. It is begun again if `anew` is True or if it cannot
-        be read."""
+        """Open the partially built ledger. Start from scratch if `anew` is True or the ledger
+        cannot be read.
+        """
         if anew:
             self.drop()
         try:
@@ -57,19 +62,21 @@ class Aside:
             return self._folder.make(self._name)
 
     def set_ready(self) -> None:
-        """Record durably that the new ledger is whole: from now on the exchange will be finished, whatever happens.
-        Close the new ledger before."""
+        """Durably mark the replacement ledger as complete, which commits to finishing the swap.
+        Close the ledger first.
+        """
         self._folder.write(self._ready, self._free_name())
 
     def exchange(self) -> Path | None:
-        """Put the new ledger in place of the old one, and return the folder to which the old one was moved, or None
-        if there was none. Safe to repeat after a crash at any step."""
+        """Swap in the new ledger and return the folder to which the old one was moved, or None if
+        there was none. Safe to repeat after a crash at any step.
+        """
         folder = self._folder
         kept = folder.read(self._ready)
         for name in MOVED:
             made = f"{self._name}/{name}"
             if not folder.has(made):
-                continue  # moved already, or absent: a plain ledger has no keyring
+                continue  # already moved, or the keyring of an unencrypted ledger
             if folder.has(name) and not folder.has(f"{kept}/{name}"):
                 folder.move(name, f"{kept}/{name}")
             folder.move(made, name)
@@ -77,8 +84,9 @@ class Aside:
         return folder.path / kept if folder.has(kept) else None
 
     def drop(self) -> None:
-        """Delete the folder of the new ledger. The file `ready` is deleted last, so that an exchange that was begun
-        is still finished after a crash."""
+        """Delete the staging folder. The `ready` file is deleted last, so that a swap in progress
+        still completes after a crash.
+        """
         if not self._folder.has(self._name):
             return
         for each in sorted(self._folder.names(self._name), key=lambda name: name == READY):
@@ -93,8 +101,9 @@ class Aside:
 
 
 def unfinished(folder: Path) -> str | None:
-    """Return why a node may not start in `folder`, or None if it may. Raises `OperationalError` if the folder cannot
-    be read."""
+    """Return an error message if `folder` contains an unfinished repair, restore or join, and None
+    otherwise. Raises `OperationalError` if the folder cannot be read.
+    """
     try:
         begun = [name for name in AGAIN if _holds_anything(folder / name)]
     except OSError as error:
@@ -102,8 +111,8 @@ def unfinished(folder: Path) -> str | None:
     if not begun:
         return None
     return (
-        f"a {begun[0]} of the ledger in {folder} was begun and not finished:"
-        f" run {AGAIN[begun[0]]} again, it goes on where it stopped"
+        f"a {begun[0]} of the ledger in {folder} was started and not finished: run "
+        f"{AGAIN[begun[0]]} again to resume it"
     )
 
 

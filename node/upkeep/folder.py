@@ -1,8 +1,7 @@
-"""Gives upkeep a node's data folder: opens its databases, and reads, writes and moves files by their names in the
-folder.
+"""Access to a node's data folder for maintenance commands: opens databases, and reads, writes and
+moves files by relative name.
 
-Decided here: what a call has changed is durable when it returns. Not here: the order of the changes, on which the
-safety after a crash depends (`aside`).
+Every change is durable when the call returns. `aside` orders the changes for crash safety.
 """
 
 import os
@@ -19,12 +18,14 @@ from tallystick.node.upkeep.stores import Keys, open_ledger, open_new
 
 
 class DataFolder:
-    """Implements `ports.Folder` on a file system. From construction to `release` no other process can use the
-    folder."""
+    """File system implementation of `ports.Folder`. The folder is locked from construction until
+    `release`.
+    """
 
     def __init__(self, path: Path, keys: Keys = ()) -> None:
-        """`keys` are those that open its databases; none for plain ones. Raises `OperationalError` if a process uses
-        the folder."""
+        """Lock the folder. `keys` decrypt its databases and are empty if they are unencrypted.
+        Raises `OperationalError` if the folder is in use.
+        """
         self.path = path
         self._keys = keys
         self._held = FolderLock(path)
@@ -39,36 +40,37 @@ class DataFolder:
     def __exit__(self, *_: object) -> None:
         self.release()
 
-    # -- databases -----------------------------------------------------------------------------------------------------
+    # Databases
 
     def ledger(self) -> NodeStore:
-        """Open and return the database in use. Raises `OperationalError` if there is none, or if it cannot be
-        opened."""
+        """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
+        opened.
+        """
         return open_ledger(self.path, self._keys, self._held)
 
     def make(self, name: str) -> NodeStore:
-        """Open and return the database in the folder `name` as far as it has come, or a new one."""
+        """Open the database in the subfolder `name`, creating it if necessary."""
         return open_new(self.path / name, self._keys)
 
-    # -- files ---------------------------------------------------------------------------------------------------------
+    # Files
 
     def has(self, name: str) -> bool:
         return (self.path / name).exists()
 
     def names(self, name: str) -> list[str]:
-        """Return the names in a folder, ascending."""
+        """Return the sorted entry names of a subfolder."""
         return sorted(each.name for each in (self.path / name).iterdir())
 
     def read(self, name: str) -> str:
         return (self.path / name).read_text()
 
     def write(self, name: str, text: str) -> None:
-        """Write a file, completely or not at all."""
+        """Write a text file atomically."""
         write_file(self.path / name, text.encode())
         sync_folder(self.path)
 
     def move(self, name: str, to: str) -> None:
-        """Move a file, or a folder with its content; creates the folder that it goes to if need be."""
+        """Move a file or folder, creating the destination's parent folder if necessary."""
         path = self.path / to
         if not path.parent.exists():
             path.parent.mkdir(mode=0o700)
@@ -77,7 +79,7 @@ class DataFolder:
         sync_folder(self.path)
 
     def remove(self, name: str) -> None:
-        """Delete a file, or a folder with its content. A crash may leave the folder partly deleted."""
+        """Delete a file, or a folder recursively. A crash may leave a folder partly deleted."""
         path = self.path / name
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
@@ -87,8 +89,9 @@ class DataFolder:
 
 
 def write_file(path: Path, data: bytes) -> None:
-    """Write a file durably, completely or not at all; it is read back before it gets its name. Raises
-    `OperationalError` if that fails."""
+    """Write a file atomically and durably, reading it back before renaming it into place. Raises
+    `OperationalError` on failure.
+    """
     draft = path.with_name(f"{path.name}.new")
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -97,10 +100,12 @@ def write_file(path: Path, data: bytes) -> None:
             file.flush()
             os.fsync(file.fileno())
         if draft.read_bytes() != data:
-            raise OperationalError(f"{draft} does not read back as it was written")
+            raise OperationalError(
+                f"write verification failed: {draft} does not read back as it was written"
+            )
         draft.rename(path)
         sync_folder(path.parent)
     except OSError as error:
         with suppress(OSError):
-            draft.unlink()  # it would fill the disk, and the next try may have another name
+            draft.unlink()  # a retry may use another name, so this would waste space
         raise OperationalError(f"cannot write {path}: {error.strerror}") from None

@@ -1,8 +1,8 @@
-"""Asks members for blocks and snapshots over the nodes' own links: mutual TLS, pinned keys, and only the catch-up
-channel.
+"""Requests blocks and snapshots from validators over the node-to-node transport (mutual TLS with
+pinned keys), using only the catch-up channel.
 
-Anything else that members send (votes, payments) is ignored. Not here: whether an answer is believed (`rebuilding`,
-`fetching`).
+Other messages, such as votes and payments, are ignored. `rebuilding` and `fetching` verify the
+responses.
 """
 
 import asyncio
@@ -31,16 +31,18 @@ from tallystick.node.core.messages import (
 )
 
 PATIENCE_SECONDS = 5.0
-"""How long to wait for an answer, and for the first member to connect: members send 16 MB/s, and dial each other
-every few seconds."""
+"""Timeout for a response and for the first connection. Validators send 16 MB/s and reconnect every
+few seconds.
+"""
 
 GATHER_SECONDS = 1.0
-"""How long to wait for further members after the first has connected, since some callers compare the answers of
-several."""
+"""How long to wait for more validators after the first connects, because some callers compare
+several responses.
+"""
 
 
 class PeerLinks(Protocol):
-    """What is needed of `network.transport.links.Links`."""
+    """The subset of `network.transport.links.Links` that this module uses."""
 
     def attach(self, sink: PeerSink) -> None: ...
     async def start(self) -> None: ...
@@ -49,7 +51,9 @@ class PeerLinks(Protocol):
 
 
 def answers(question: CatchUpMessage, message: CatchUpMessage) -> bool:
-    """Return whether `message` answers this request, and is not a late answer to an earlier one."""
+    """Return whether `message` is the response to `question` and not a late response to an earlier
+    request.
+    """
     match question:
         case AskBlocks(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height
@@ -70,7 +74,9 @@ def answers(question: CatchUpMessage, message: CatchUpMessage) -> bool:
 
 
 class PeerAnswers:
-    """Implements `fetching.Sources` over links, which are opened at the first call of `members`."""
+    """Implementation of `fetching.Sources` over peer connections, which are opened on the first
+    call to `members`.
+    """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
         self._open = open_links
@@ -81,7 +87,9 @@ class PeerAnswers:
         self._asked: tuple[NodeId, CatchUpMessage] | None = None
 
     async def members(self) -> list[NodeId]:
-        """Return the connected members, ascending; empty if none connects within `PATIENCE_SECONDS`."""
+        """Return the sorted ids of the connected validators, or an empty list if none connects
+        within `PATIENCE_SECONDS`.
+        """
         if self._links is None:
             self._links = self._open()
             self._links.attach(self)
@@ -101,7 +109,7 @@ class PeerAnswers:
         await asyncio.sleep(GATHER_SECONDS)
 
     async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
-        """Send one request to a member and return its answer; None if none comes in time."""
+        """Send a request to a validator and return its response, or None on timeout."""
         if self._links is None:
             return None
         self._asked = peer, question
@@ -117,7 +125,7 @@ class PeerAnswers:
         if self._links is not None:
             await self._links.stop()
 
-    # Called by the links ------------------------------------------------------------------------
+    # Transport callbacks
 
     def on_peer_up(self, peer: NodeId) -> None:
         if role_of(peer) is Role.MEMBER:
@@ -143,15 +151,18 @@ class PeerAnswers:
 
 
 class PeerBlocks:
-    """Asks one member after the other for blocks; `ask` is a `rebuilding.AskPeers`."""
+    """Requests blocks from the validators in rotation. Its `ask` method implements
+    `rebuilding.AskPeers`.
+    """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
         self.answers = PeerAnswers(open_links)
         self._turn = 0
 
     async def ask(self, height: int) -> Blocks | None:
-        """Ask the next member for blocks from `height` on. Returns None if no member is connected, if it does not
-        answer, or if it does not have these blocks with their transactions."""
+        """Request blocks from the next validator, starting at `height`. Return None if no validator
+        is connected, the request times out, or the validator lacks the full blocks.
+        """
         members = await self.answers.members()
         if not members:
             return None

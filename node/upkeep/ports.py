@@ -1,5 +1,6 @@
-"""What upkeep needs of the outside: a database that it can write, and the folder in which one database replaces
-another."""
+"""Interfaces that ledger maintenance depends on: a writable store, and the data folder in which
+databases are swapped.
+"""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -9,18 +10,19 @@ from tallystick.node.core.ports import Store
 
 
 class WritableStore(Store, Protocol):
-    """A store that can be written; `node.storage` implements it, in memory and on disk."""
+    """A store that supports writes. `node.storage` has in-memory and on-disk implementations."""
 
     def write(self, batches: Sequence[Mapping[bytes, bytes | None]]) -> None:
-        """Write all batches in one atomic, synced step."""
+        """Write all batches as one atomic, synced write."""
         ...
 
     def close(self) -> None: ...
 
 
 class Folder(Protocol):
-    """A node's data folder, which no other process uses meanwhile. Names are relative to it, such as `join/ready`; a
-    change is durable when its call returns."""
+    """A node's data folder, locked against other processes. Names are relative paths such as
+    `join/ready`, and every change is durable when the call returns.
+    """
 
     @property
     def path(self) -> Path:
@@ -28,28 +30,29 @@ class Folder(Protocol):
         ...
 
     def ledger(self) -> WritableStore:
-        """Open and return the database in use. Raises `OperationalError` if there is none, or if it cannot be
-        opened."""
+        """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
+        opened.
+        """
         ...
 
     def make(self, name: str) -> WritableStore:
-        """Open and return the database in the folder `name`; creates it if need be."""
+        """Open the database in the subfolder `name`, creating it if necessary."""
         ...
 
     def has(self, name: str) -> bool: ...
 
     def names(self, name: str) -> list[str]:
-        """Return the names in a folder, ascending."""
+        """Return the sorted entry names of a subfolder."""
         ...
 
     def read(self, name: str) -> str: ...
 
     def write(self, name: str, text: str) -> None:
-        """Write a file, completely or not at all."""
+        """Write a text file atomically."""
         ...
 
     def move(self, name: str, to: str) -> None:
-        """Move a file or a whole folder in one step."""
+        """Move a file or folder atomically."""
         ...
 
     def remove(self, name: str) -> None:

@@ -1,14 +1,14 @@
-"""Seals and opens the files of a backup or an archive: sealed if the node's data are, and opened under their own names
-only.
+"""Encrypts and decrypts backup and archive files. They are encrypted whenever the node's data is.
 
     key-encryption key ── AES key wrap ──► data key of this file ── AES-256-GCM ──► the segment
 
-A sealed file is `SEALED ‖ id of the key-encryption key (8) ‖ wrapped data key (40) ‖ ciphertext ‖ tag (16)`. Its
-data key is random and seals only this one message, so the nonce of zeros is used once, and no limit on nonces
-applies. The file's name, which gives its place among the others, is authenticated, too: a file that was changed, cut
-or renamed does not open. Files without the heading are in clear and are read as they are: sealing keeps rows secret,
-while other modules check whether they are true (`restoring`, `pruning`). Not here: what a segment holds
-(`segments`).
+An encrypted file is `SEALED ‖ id of the key-encryption key (8) ‖ wrapped data key (40) ‖ ciphertext
+‖ tag (16)`. Each data key is random and encrypts a single message, so an all-zero nonce is safe and
+no nonce limit applies. The file name, which determines the file's position, is also authenticated,
+so a modified, truncated or renamed file fails to decrypt.
+
+Files without the magic prefix are read as plaintext. Encryption provides confidentiality;
+`restoring` and `pruning` verify the contents, and `segments` defines their format.
 """
 
 import os
@@ -24,7 +24,9 @@ from tallystick.node.upkeep.segments import SEGMENT
 from tallystick.node.upkeep.stores import Keys
 
 SEALED: Final = b"tallystick-segment/1\n"
-"""Begins every sealed file. A segment in clear never begins so, since it is a msgpack array."""
+"""Magic prefix of an encrypted file. A plaintext segment is a msgpack array and never starts with
+it.
+"""
 _ID_END: Final = len(SEALED) + ID_BYTES
 _HEAD_END: Final = _ID_END + KEY_BYTES + 8
 FILE_BYTES_MAX: Final = _HEAD_END + SEGMENT.bytes_max + 16
@@ -32,8 +34,9 @@ _ONCE: Final = bytes(12)
 
 
 def seal(name: str, segment: bytes, key: KeyEncryption, data_key: bytes | None = None) -> bytes:
-    """Return the bytes of the sealed file `name`. `data_key` must be 32 bytes that were never used; if None, it is
-    drawn here."""
+    """Encrypt a segment for the file `name`. `data_key` must be 32 bytes and never used before; by
+    default a random key is generated.
+    """
     data_key = data_key or os.urandom(KEY_BYTES)
     head = SEALED + bytes.fromhex(key.id)
     sealed = AESGCM(data_key).encrypt(_ONCE, segment, head + name.encode())
@@ -41,11 +44,12 @@ def seal(name: str, segment: bytes, key: KeyEncryption, data_key: bytes | None =
 
 
 def open_segment(path: Path, data: bytes, keys: Keys) -> bytes:
-    """Return the segment in the file at `path`, whose bytes are `data`. Raises `OperationalError`, which says why
-    none of `keys` opens it."""
+    """Return the segment in `data`, the contents of the file at `path`, decrypting it if necessary.
+    Raises `OperationalError` if none of `keys` decrypts it.
+    """
     if not data.startswith(SEALED):
         return data
-    changed = OperationalError(f"{path} was changed or cut, or bears another file's name")
+    changed = OperationalError(f"{path} was changed, truncated or renamed")
     head, wrapped = data[:_ID_END], data[_ID_END:_HEAD_END]
     if len(wrapped) < _HEAD_END - _ID_END:
         raise changed
@@ -56,7 +60,8 @@ def open_segment(path: Path, data: bytes, keys: Keys) -> bytes:
             raise changed
         have = "".join(f"; {key.source} has the id {key.id}" for key in keys)
         raise OperationalError(
-            f"{path} is sealed under the key with the id {wanted}: name that key with --key{have}"
+            f"{path} is encrypted with the key with the id {wanted}: specify that key with "
+            f"--key{have}"
         )
     try:
         return AESGCM(data_key).decrypt(_ONCE, data[_HEAD_END:], head + path.name.encode())

@@ -1,10 +1,12 @@
-"""Encodes the ledger's rows in segments of bounded size, for the files of a backup and for a running node's answer to
-`backup`.
+"""Encodes ledger rows in size-limited segments, for backup files and for a running node's `backup`
+response.
 
-A segment is one msgpack array of [key, value]. Rows come in any order, each once (`restoring` counts them). In a
-node's answer each segment follows its length in 4 bytes. A length of 0 and the SHA-256 of all segments end the
-answer, so that one that was cut is not taken for a whole one. Decided here: which tables a backup holds. What the
-node has promised is not in it.
+A segment is a msgpack array of [key, value] pairs. Rows are unordered and each appears once
+(`restoring` counts them). In a response, each segment has a 4-byte length prefix. A zero length
+followed by the SHA-256 of all segments ends the response, so that truncation is detected.
+
+This module also defines which tables are backed up. The node's own votes and other commitments are
+excluded.
 """
 
 from collections.abc import Generator, Iterable, Iterator
@@ -18,11 +20,11 @@ from tallystick.network.wire.faults import OperationalError, Refused
 from tallystick.node.core.ledger import schema
 
 SEGMENT_BYTES: Final = 4 * 1024 * 1024
-"""A segment ends with the row that brings it to this size."""
+"""Target segment size. A segment ends with the row that reaches it."""
 ROW_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Longest row: a block of 4,096 transactions with all its outcomes is shorter."""
+"""Maximum row size, larger than a block of 4,096 transactions with its outcomes."""
 WIRE_CHUNK_BYTES: Final = 256 * 1024
-"""How much a running node reads at once: about 10 ms during which it does nothing else in Python."""
+"""Bytes that a running node reads at a time. Each read blocks other Python code for about 10 ms."""
 
 BACKED_UP: Final = (
     schema.BLOCK,
@@ -39,8 +41,9 @@ BACKED_UP: Final = (
     schema.ENDED,
     schema.CONSUMED,
 )
-"""The tables and rows in a backup: the certified ledger and nothing else. No engine, no guard, no blocks stored
-before a vote, no held payments."""
+"""The tables and rows in a backup, which are exactly the certified ledger. Consensus state, the
+double-sign guard, blocks stored before voting and unordered payments are excluded.
+"""
 
 Row = tuple[bytes, bytes]
 _Key = Annotated[bytes, Meta(min_length=1, max_length=512)]
@@ -52,17 +55,22 @@ SEGMENT: Codec[list[tuple[bytes, bytes]]] = Codec(
 
 
 def rows_of_segment(segment: bytes) -> list[Row]:
-    """Return the segment's rows. Raises `Refused` if it does not decode, `OperationalError` if a row belongs to a
-    table that no backup holds."""
+    """Decode a segment into rows. Raises `Refused` if it is malformed, and `OperationalError` if a
+    row's table is not allowed in a backup.
+    """
     rows = SEGMENT.decode(segment)
     for key, _ in rows:
         if key not in BACKED_UP and (key[:1] not in BACKED_UP or key[:1] == b"m"):
-            raise OperationalError(f"row {key.hex()} is of a table that no backup holds")
+            raise OperationalError(
+                f"row {key.hex()} belongs to a table that is not allowed in a backup"
+            )
     return rows
 
 
 def framed(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
-    """Yield the bytes that a node sends: each chunk of rows as a segment after its length, then the end mark."""
+    """Encode chunks of rows as a backup response: length-prefixed segments followed by the end
+    marker.
+    """
     whole = sha256()
     for rows in chunks:
         segment = SEGMENT.encode(rows)
@@ -72,7 +80,9 @@ def framed(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
 
 
 class Unframing:
-    """Decodes such an answer, which may arrive in pieces of any size. `finish` refuses one without its end."""
+    """Incremental decoder for a node's backup response. `finish` raises an error if the end marker
+    is missing.
+    """
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -80,17 +90,22 @@ class Unframing:
         self._ended = False
 
     def feed(self, data: bytes) -> Iterator[Row]:
-        """Take the next piece, and yield the rows that are complete now."""
+        """Consume the next bytes of the response and yield the rows of any completed segments."""
         self._buffer += data
         while len(self._buffer) >= 4 and not self._ended:
             length = int.from_bytes(self._buffer[:4], "big")
             if length > SEGMENT.bytes_max:
-                raise OperationalError(f"the node announces {length} bytes at once")
+                raise OperationalError(
+                    f"the node's response announces a segment of {length} bytes, which exceeds the "
+                    "limit"
+                )
             if length == 0:
                 if len(self._buffer) < 36:
                     return
                 if bytes(self._buffer[4:36]) != self._whole.digest():
-                    raise OperationalError("the node's answer was changed on its way")
+                    raise OperationalError(
+                        "the node's response was corrupted in transit (checksum mismatch)"
+                    )
                 self._ended = True
                 del self._buffer[:36]
                 break
@@ -101,15 +116,15 @@ class Unframing:
             self._whole.update(segment)
             yield from self._rows(segment)
         if self._ended and self._buffer:
-            raise OperationalError("the node's answer goes on after its end")
+            raise OperationalError("the node's response has extra data after the end marker")
 
     @staticmethod
     def _rows(segment: bytes) -> list[Row]:
         try:
             return rows_of_segment(segment)
         except Refused as refused:
-            raise OperationalError(f"the node's answer does not decode: {refused}") from None
+            raise OperationalError(f"cannot decode the node's response: {refused}") from None
 
     def finish(self) -> None:
         if not self._ended:
-            raise OperationalError("the node's answer ended early: nothing was kept")
+            raise OperationalError("the node's response ended early; no backup was saved")

@@ -1,7 +1,7 @@
-"""Opens a node's database for upkeep: sealed if its folder is, and in a folder that the caller has locked already.
+"""Opens a node's database for maintenance, in a folder that the caller has already locked.
 
-Whatever is made beside a sealed ledger is sealed, too: a ledger that will replace it with the node's own key and a
-new keyring, a temporary one (for a long check) with a key that is never stored.
+Databases created next to an encrypted ledger are also encrypted. A replacement ledger uses the
+node's key and a new keyring, and a temporary database uses a key that is never stored.
 """
 
 import os
@@ -19,21 +19,26 @@ from tallystick.node.storage.opening import NodeStore, sealed_store
 from tallystick.node.storage.sealed_store import SealedStore
 
 MOVED: Final = (*FILES, "ledger")
-"""The files of a database, in the order in which they are moved into place: the rows last."""
+"""The entries that make up a database, in the order in which they are moved into place, with the
+rows last.
+"""
 
 Keys = Sequence[KeyEncryption]
 
 
 def open_ledger(folder: Path, keys: Keys, held: FolderLock) -> NodeStore:
-    """Open and return the database in `folder`. Raises `OperationalError` if there is none, or if it cannot be
-    opened (with these keys)."""
+    """Open the existing database in `folder`. Raises `OperationalError` if it is missing or cannot
+    be opened with `keys`.
+    """
     if is_sealed(folder) and not keys:
         raise OperationalError(
-            f"the data in {folder} is sealed: name its node's configuration with --config, whose [storage] has the key"
+            f"the data in {folder} is encrypted: use --config to specify the node "
+            "configuration whose [storage] section has the key"
         )
     if keys and not is_sealed(folder):
         raise OperationalError(
-            f"the data in {folder} is not sealed, or its keyring is lost, and [storage] names a key"
+            f"a key is set in [storage], but the data in {folder} is not encrypted or its "
+            "keyring is missing"
         )
     below = LevelStore(folder, create=False, held=held)
     if not keys:
@@ -42,7 +47,9 @@ def open_ledger(folder: Path, keys: Keys, held: FolderLock) -> NodeStore:
 
 
 def open_new(folder: Path, keys: Keys) -> NodeStore:
-    """Open and return the database in `folder`, or create one, sealed with the first of `keys` if there are any."""
+    """Open or create the database in `folder`. A new database is encrypted with the first of
+    `keys`, if any.
+    """
     below = LevelStore(folder)
     if not keys:
         return below
@@ -55,7 +62,9 @@ def open_new(folder: Path, keys: Keys) -> NodeStore:
 
 
 def scratch_in(folder: Path) -> NodeStore:
-    """Return an empty temporary database, which nobody can read once this process has ended."""
+    """Create an empty temporary database, encrypted with a key that is lost when the process
+    exits.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return open_new(folder, [KeyInMemory(os.urandom(KEY_BYTES), "this process")])
 

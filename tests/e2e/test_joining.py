@@ -68,7 +68,7 @@ async def test_an_observer_joins_from_a_snapshot_and_is_killed_on_the_way(
         assert (data / "join").is_dir(), "it was done before it was killed"
         assert not (data / "ledger").exists()
         await asyncio.to_thread(banks.start, OBSERVER)
-        with pytest.raises(Trouble, match="begun and not finished"):
+        with pytest.raises(Trouble, match="started and not finished"):
             await asyncio.to_thread(banks.wait_ready, OBSERVER)
         banks.running.pop(OBSERVER)
 

@@ -40,4 +40,4 @@ def test_the_governor_raises_the_level_once_all_members_are_ready(
             assert isinstance(bank.pay(network.account("bank-b"), "2.50", "USD"), Settled)
             assert bank.level().level == 2
         again = level(network, "raise", "2", *governor, exits=1)
-        assert "the network is at level 2" in again["error"]["sentence"]
+        assert "the network is at protocol level 2" in again["error"]["sentence"]

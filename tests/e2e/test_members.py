@@ -111,7 +111,7 @@ async def test_a_lost_machine_is_replaced_while_the_others_pay_on(
         # Whoever finds the old disk and starts it hears that its identity is put out.
         old = network.start(OLD)
         assert await asyncio.to_thread(old.process.wait, 60) == 1
-        assert "is a member no more" in tail(old.log)
+        assert "was removed from the validator set" in tail(old.log)
         del network.running[OLD]
         await town.nothing_accepted_was_lost()
     finally:

@@ -107,7 +107,7 @@ async def test_a_member_changes_its_key_while_it_settles_and_its_stolen_folder_s
         timeout=30,
     )
     assert refused.returncode == 1
-    assert "the wrong key: the data in" in refused.stderr
+    assert "wrong key: the data in" in refused.stderr
     config.write_text(text.replace("file:keys/storage.key", "file:keys/next.key"))
     network.start("bank-b")
     await asyncio.to_thread(network.wait_ready, "bank-b")

@@ -137,7 +137,7 @@ def test_a_killed_node_is_one_page(watched: Watched) -> None:
     told = watched.person.wait("NodeDown", node="bank-d")
     assert told["receiver"] == "page"
     (alarm,) = told["alerts"]
-    assert alarm["annotations"]["summary"] == "bank-d does not answer"
+    assert alarm["annotations"]["summary"] == "bank-d is not responding"
     assert alarm["annotations"]["runbook"].endswith("alarms.md#nodedown")
     # Others miss the member, which follows from the first alarm: it is known, and nobody is called for it.
     held_back = watched.pair.wait_alarm("MemberUnreachable")

@@ -161,8 +161,8 @@ def test_tokens_out_of_order_are_our_own_mistake_and_halt(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("error", "words"),
     [
-        (InvariantError("supply is not conserved", asset="USD"), "our own rule was broken"),
-        (OperationalError("the database cannot read"), "the world failed us"),
+        (InvariantError("supply is not conserved", asset="USD"), "internal invariant violated"),
+        (OperationalError("the database cannot read"), "operational error"),
         (KeyError("surprise"), "a step failed"),
     ],
 )
@@ -337,7 +337,7 @@ def test_a_core_that_never_says_how_far_it_came_leaves_the_outcome_open(tmp_path
 
     async def story() -> None:
         await shell.driver.start()
-        with pytest.raises(OperationalError, match="how far"):
+        with pytest.raises(OperationalError, match="timed out waiting for the node"):
             await shell.driver.submit([b"x"], Wait.FINAL, timeout_s=1)
         assert shell.loop.time() == pytest.approx(1 + LAST_WORD_SECONDS)
 

@@ -1,2 +1,3 @@
-"""`tallystick ledger backup` and `restore`: copy the certified ledger to a folder, and make a node's ledger from
-such a copy."""
+"""`tallystick ledger backup` and `restore`: copy the certified ledger to a folder, and recreate a
+node's ledger from that copy.
+"""

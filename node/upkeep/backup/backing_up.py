@@ -1,8 +1,8 @@
-"""`tallystick ledger backup`: writes the certified ledger, as it is at one moment, into a folder of its own.
+"""`tallystick ledger backup`: writes a point-in-time copy of the certified ledger to a folder.
 
-Rows come from a stopped node's database, or from a running node's API, which reads a snapshot. Decided here: every
-file is durable before the manifest names it. Not here: how files are sealed (`segment_files`), what makes a row
-valid (`restoring`).
+Rows come from a stopped node's database, or from a snapshot served by a running node's API. Every
+file is durable before the manifest lists it. `segment_files` encrypts the files and `restoring`
+validates the rows.
 """
 
 from collections.abc import Iterable
@@ -45,8 +45,9 @@ class BackupWriter:
         progress: Progress = silent,
         key: KeyEncryption | None = None,
     ) -> None:
-        """Create `folder`. One that holds anything but an unfinished backup is refused. `key` seals the rows; None
-        leaves them in clear."""
+        """Create `folder`, which must be empty or contain only an unfinished backup. Rows are
+        encrypted with `key`, or left unencrypted if it is None.
+        """
         self._folder = folder
         self._genesis = genesis
         self._progress = progress
@@ -73,8 +74,9 @@ class BackupWriter:
                 self._flush()
 
     def finish(self) -> Manifest:
-        """Write and return the manifest, which makes the folder a backup. Raises `OperationalError` if the rows do
-        not end with the last final block that they name."""
+        """Write and return the manifest, completing the backup. Raises `OperationalError` if the
+        last block added is not the recorded last final block.
+        """
         if self._waiting:
             self._flush()
         manifest = self._manifest()
@@ -102,11 +104,12 @@ class BackupWriter:
             tip = block_record(self._tip) if self._tip is not None and height else None
         except Damaged as damaged:
             raise OperationalError(
-                f"the ledger's last final block {damaged}: verify it first"
+                f"the ledger's last final block {damaged}: run `tallystick ledger verify` first"
             ) from None
         if height and not _ends_with(tip, height, link):
             raise OperationalError(
-                f"the ledger's blocks do not end with its last final one, {height}: verify it first"
+                f"the ledger's last stored block is not its last final block, {height}: run "
+                "`tallystick ledger verify` first"
             )
         certificate = CERTIFICATE.encode(tip.certificate).hex() if tip is not None else ""
         root = tip.result.state_root if tip is not None else _first_root(genesis)
@@ -145,13 +148,9 @@ def _prepare_folder(folder: Path) -> None:
     except OSError as error:
         raise OperationalError(f"cannot write a backup to {folder}: {error.strerror}") from None
     if MANIFEST in there:
-        raise OperationalError(
-            f"{folder} holds a backup already; name a folder that is empty or does not exist"
-        )
+        raise OperationalError(f"{folder} already contains a backup; choose an empty or new folder")
     ours = [name for name in there if name == GENESIS or name.endswith((".seg", ".new"))]
     if len(ours) != len(there):
-        raise OperationalError(
-            f"{folder} is not empty; name a folder that is empty or does not exist"
-        )
+        raise OperationalError(f"{folder} is not empty; choose an empty or new folder")
     for name in ours:
         (folder / name).unlink()  # left by an interrupted backup

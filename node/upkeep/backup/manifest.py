@@ -1,10 +1,10 @@
-"""Reads and writes a backup's `manifest.json`: its network, its height, the certificate that proves it, and the hash of
-every file.
+"""A backup's `manifest.json`, which records the network, the height, its quorum certificate and the
+hash of every file.
 
-The manifest is written last, so a folder without one is no backup. The same content always gives the same bytes:
-fields in their order, two blanks of indentation, and a digest over the rest, so that any change is noticed. The
-digest is no signature: whoever can write files can write a manifest. They cannot make the certificate, and
-`restoring` checks that last.
+The manifest is written last, so a folder without one is not a backup. Its encoding is canonical
+(fixed field order, two-space indentation), and a digest over the other fields detects changes. The
+digest is not a signature: anyone with write access can produce a manifest. They cannot forge the
+quorum certificate, which `restoring` checks last.
 """
 
 import re
@@ -22,7 +22,7 @@ from tallystick.network.wire.faults import OperationalError, Refused
 MANIFEST: Final = "manifest.json"
 GENESIS: Final = "genesis.json"
 MANIFEST_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Enough for a backup of a terabyte, at 200 bytes for each segment of 4 MiB."""
+"""Manifest size limit, enough for a 1 TB backup at 200 bytes per 4 MiB segment."""
 
 _DIGEST = Tag(b"tallystick/backup")
 _NAME = re.compile(r"genesis\.json|rows-[0-9]{6}\.seg")
@@ -33,7 +33,7 @@ Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class BackupFile(Struct, frozen=True, forbid_unknown_fields=True):
-    """One file beside the manifest."""
+    """The manifest entry for one file of a backup."""
 
     name: str
     bytes: Count
@@ -54,7 +54,9 @@ class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
     time_ms: Count
     """Block time of the last final block."""
     certificate: str
-    """Certificate of the last final block, canonical msgpack in hex; empty at height 0."""
+    """Quorum certificate of the last final block, as hex-encoded canonical msgpack. Empty at height
+    0.
+    """
     rows: Count
     files: tuple[BackupFile, ...]
     digest: str = ""
@@ -77,14 +79,17 @@ def encoded(manifest: Manifest) -> bytes:
 
 
 def read_manifest(folder: Path) -> Manifest:
-    """Return the manifest of the backup in `folder`. Raises `OperationalError`, which says what is wrong with it."""
+    """Read and validate the manifest of the backup in `folder`. Raises `OperationalError` if it is
+    missing, malformed or modified.
+    """
     path = folder / MANIFEST
     try:
         with path.open("rb") as file:
             data = file.read(MANIFEST_BYTES_MAX + 1)
     except FileNotFoundError:
         raise OperationalError(
-            f"{folder} is not a backup: there is no {MANIFEST}. It is written last; was the backup interrupted?"
+            f"{folder} is not a backup: {MANIFEST} is missing. That file is written last, so "
+            "the backup may have been interrupted"
         ) from None
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
@@ -93,29 +98,31 @@ def read_manifest(folder: Path) -> Manifest:
     try:
         manifest = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise OperationalError(f"{path} is not the manifest of a backup: {error}") from None
+        raise OperationalError(f"{path} is not a valid backup manifest: {error}") from None
     if encoded(manifest) != data:
-        raise OperationalError(f"{path} was edited: it is not in its one spelling")
+        raise OperationalError(f"{path} was edited: it is not in canonical form")
     if sealed(manifest) != manifest:
-        raise OperationalError(f"{path} was changed: its digest is not that of its contents")
+        raise OperationalError(f"{path} was changed: its digest does not match its contents")
     _check_files(path, manifest)
     return manifest
 
 
 def certificate_of(manifest: Manifest) -> Certificate | None:
-    """Return the certificate of the last final block; None at height 0."""
+    """Return the quorum certificate of the backup's last final block, or None at height 0."""
     if not manifest.certificate:
         return None
     try:
         return CERTIFICATE.decode(bytes.fromhex(manifest.certificate))
     except (Refused, ValueError) as error:
-        raise OperationalError(f"the certificate in {MANIFEST} does not decode: {error}") from None
+        raise OperationalError(
+            f"cannot decode the quorum certificate in {MANIFEST}: {error}"
+        ) from None
 
 
 def _check_files(path: Path, manifest: Manifest) -> None:
     names = [file.name for file in manifest.files]
     segments = [f"rows-{number:06}.seg" for number in range(len(names) - 1)]
     if names != [GENESIS, *segments] or not all(_NAME.fullmatch(name) for name in names):
-        raise OperationalError(f"{path} lists other files than a backup has")
+        raise OperationalError(f"{path} has an invalid list of backup files")
     if sum(file.rows for file in manifest.files) != manifest.rows:
-        raise OperationalError(f"{path}: the rows of its files are not as many as it says")
+        raise OperationalError(f"{path}: the row counts of the files do not add up to the total")

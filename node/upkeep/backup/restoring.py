@@ -1,11 +1,12 @@
-"""`tallystick ledger restore`: makes a node's ledger from a backup, if all its bytes are right and a quorum's
-certificate confirms it.
+"""`tallystick ledger restore`: recreates a node's ledger from a backup that is intact and covered
+by a quorum certificate.
 
-Decided here: the order of the checks. First the bytes (manifest, files, rows), then the ledger that they make,
-verified like any other up to its state root under the last certificate, and only then is it put into place. The
-restored node follows the network, and does not vote again on anything that it voted on before: neither guard nor
-vote key is in a backup, and a guard that has ever signed is ahead of the restored database, so a member refuses to
-start.
+The manifest, files and rows are checked first. The resulting ledger is then verified up to the
+state root in the last certificate, and only then moved into place.
+
+A restored node follows the network and never repeats a vote. Backups contain neither the
+double-sign guard nor the vote key, and a validator refuses to start if its guard is ahead of the
+restored database, which is the case once it has ever signed.
 """
 
 from collections.abc import Iterator
@@ -40,7 +41,9 @@ from tallystick.node.upkeep.verify.verifying import verify
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The result: the backup's manifest, and the report on the ledger that is now in place."""
+    """The result of a restore: the backup's manifest and the verification report of the restored
+    ledger.
+    """
 
     manifest: Manifest
     report: Report
@@ -57,24 +60,27 @@ def restore(
     opens: Keys = (),
     check_vote: Verify = verify_vote,
 ) -> Restored:
-    """Make `folder`/ledger from the backup, and return what was proven. Raises `OperationalError`, which says what is
-    wrong; nothing has been changed then.
+    """Restore a backup to `folder`/ledger and return the verification result. On
+    `OperationalError`, nothing has been changed.
 
-    The first of `keys` seals the folder; `opens` are further keys that may open the backup. A folder that has a
-    ledger is refused: to restore over it would forget what the node has promised.
+    The first of `keys` encrypts the restored ledger, and `opens` are additional keys for decrypting
+    the backup. A folder that already has a ledger is refused, because overwriting it would lose the
+    node's record of its votes.
     """
     with DataFolder(folder, keys) as held:
         aside = Aside(held, "restore")
         if held.has("ledger") and not aside.ready:
             raise OperationalError(
-                f"{folder} has a ledger. Move it away first if it shall be replaced; it may be needed as evidence"
+                f"{folder} already has a ledger. To replace it, move it away first and keep "
+                "it, because it may be needed as evidence"
             )
         if is_sealed(folder) and not keys:
             raise OperationalError(
-                f"{folder} has a keyring and [storage] names no key: move it away"
+                f"{folder} has a keyring, but no key is set in [storage]: move the keyring "
+                "away first"
             )
         manifest = read_manifest(backup)
-        if aside.ready:  # an earlier call proved it, and was interrupted during the exchange
+        if aside.ready:  # an earlier call verified it and was interrupted during the swap
             aside.exchange()
             return _in_place(held, manifest, genesis, depth, progress, check_vote)
         store = aside.open(anew=True)
@@ -114,7 +120,9 @@ def fill(
     progress: Progress = silent,
     opens: Keys = (),
 ) -> None:
-    """Write every row of the backup into an empty store; its files are checked, and opened with one of `opens`."""
+    """Copy all rows of a backup into an empty store, verifying each file and decrypting it with one
+    of `opens`.
+    """
     check_genesis(backup, manifest, genesis)
     done = 0
     for rows in rows_of(backup, manifest, opens):
@@ -134,35 +142,39 @@ def check_genesis(backup: Path, manifest: Manifest, genesis: Genesis) -> None:
         ) from None
     if not hash_.hex() == manifest.genesis_hash == genesis_hash(genesis).hex():
         raise OperationalError(
-            f"{backup} is a backup of another network: its genesis hash is {hash_.hex()[:16]}…,"
-            f" this node's is {genesis_hash(genesis).hex()[:16]}…"
+            f"{backup} is a backup of another network: its genesis hash is "
+            f"{hash_.hex()[:16]}…, but this node's is {genesis_hash(genesis).hex()[:16]}…"
         )
 
 
 def rows_of(backup: Path, manifest: Manifest, opens: Keys = ()) -> Iterator[list[Row]]:
-    """Yield the rows of each segment, in order. Raises `OperationalError` naming a file that was changed, cut or
-    exchanged."""
+    """Yield the rows of each backup segment in order. Raises `OperationalError` if a file was
+    modified, truncated or swapped.
+    """
     for entry in manifest.files[1:]:
         segment = open_segment(backup / entry.name, read_file(backup, entry), opens)
         try:
             rows = rows_of_segment(segment)
         except Refused as refused:
             raise OperationalError(
-                f"{backup / entry.name} does not decode: {refused.detail}"
+                f"cannot decode {backup / entry.name}: {refused.detail}"
             ) from None
         if len(rows) != entry.rows:
             raise OperationalError(
-                f"{backup / entry.name} holds {len(rows)} rows, not {entry.rows}"
+                f"{backup / entry.name} contains {len(rows)} rows, expected {entry.rows}"
             )
         yield rows
 
 
 def read_file(backup: Path, entry: BackupFile) -> bytes:
-    """Return the file's bytes. Raises `OperationalError` unless they are those that the manifest names."""
+    """Read a backup file. Raises `OperationalError` if its size or hash does not match the
+    manifest.
+    """
     path = backup / entry.name
     if entry.bytes > FILE_BYTES_MAX:
         raise OperationalError(
-            f"{path}: the manifest says {entry.bytes} bytes, more than any file has"
+            f"{path}: the size in the manifest, {entry.bytes} bytes, exceeds the limit for a "
+            "backup file"
         )
     try:
         with path.open("rb") as file:
@@ -171,9 +183,9 @@ def read_file(backup: Path, entry: BackupFile) -> bytes:
         raise OperationalError(f"{path}: {error.strerror}") from None
     if len(data) != entry.bytes:
         size = "longer" if len(data) > entry.bytes else f"{len(data)} bytes long"
-        raise OperationalError(f"{path} is {size}, the manifest says {entry.bytes} bytes")
+        raise OperationalError(f"{path} is {size}, but the manifest says {entry.bytes} bytes")
     if sha256(data).hexdigest() != entry.sha256:
-        raise OperationalError(f"{path} was changed: its SHA-256 is not the one in {MANIFEST}")
+        raise OperationalError(f"{path} was changed: its SHA-256 does not match {MANIFEST}")
     return data
 
 
@@ -185,37 +197,46 @@ def prove(
     progress: Progress = silent,
     check_vote: Verify = verify_vote,
 ) -> Report:
-    """Verify that the ledger in `store` is whole and certified by a quorum, and return the report. Raises
-    `OperationalError`, which says what is wrong."""
+    """Verify that the restored ledger is intact, certified by a quorum and consistent with the
+    manifest, and return the report. Raises `OperationalError` otherwise.
+    """
     report = verify(store, genesis, max(depth, Depth.MERKLE), progress, check_vote=check_vote)
     if report.findings:
         more = len(report.findings) - 1 + report.left_out
         raise OperationalError(
-            f"the backup's ledger does not hold: {report.findings[0].sentence()}"
+            f"the backup's ledger failed verification: {report.findings[0].sentence()}"
             + (f", and {more} more" if more else "")
         )
     if report.rows != manifest.rows:
         raise OperationalError(
-            f"the backup holds {report.rows} rows, its manifest says {manifest.rows}"
+            f"the backup contains {report.rows} rows, but its manifest says {manifest.rows}"
         )
     said = (manifest.height, manifest.link, manifest.state_root)
     if said != (report.height, report.link.hex(), report.state_root.hex()):
-        raise OperationalError("the backup's ledger is not the one that its manifest speaks of")
+        raise OperationalError(
+            "the backup's ledger does not match the height, block hash or state root in its "
+            "manifest"
+        )
     _check_certificate(store, manifest)
     return report
 
 
 def _check_certificate(store: Store, manifest: Manifest) -> None:
-    """Raise `OperationalError` unless the manifest has the last block's certificate, whose signatures `verify` has
-    checked."""
+    """Raise `OperationalError` unless the manifest's certificate is that of the last block.
+    `verify` has already checked its signatures.
+    """
     certificate = certificate_of(manifest)
     if manifest.height == 0:
         if certificate is not None:
-            raise OperationalError("the manifest carries a certificate of a ledger without blocks")
+            raise OperationalError(
+                "the manifest contains a quorum certificate, but the ledger has no blocks"
+            )
         return
     try:
         record = read_block(store, manifest.height)
     except Damaged as damaged:
         raise OperationalError(f"the backup's last block {damaged}") from None
     if certificate != record.certificate or record.certificate.height != manifest.height:
-        raise OperationalError("the certificate in the manifest is not the last block's")
+        raise OperationalError(
+            "the certificate in the manifest does not match the last block's certificate"
+        )

@@ -1,1 +1,1 @@
-"""`--join`: a node without a ledger takes the members' snapshot."""
+"""`--join`: bootstraps a node that has no ledger from a snapshot served by the validators."""

@@ -1,7 +1,8 @@
-"""Fetches a snapshot from members: outlines of all blocks from each in turn, then the state of the last one from one of them.
+"""Downloads a snapshot: block outlines from all validators in rotation, then the latest state from
+one of them.
 
-Decided here: whom to ask, who is dropped for giving something false, and where a call that was interrupted goes on. Not here: what a
-snapshot must prove (`snapshots`), the folder that it is made in (`joining`).
+This module selects peers, drops those that send invalid data, and resumes interrupted downloads.
+`snapshots` verifies the data and `joining` manages the staging folder.
 """
 
 import asyncio
@@ -39,15 +40,19 @@ from tallystick.node.upkeep.verify.damaged import Damaged
 from tallystick.node.upkeep.verify.findings import Progress, silent
 
 FAILURES_MAX = 24
-"""Give up after so many questions in a row that brought nothing: each of four members asked six times."""
+"""Consecutive failed requests after which the download gives up: six for each of four
+validators.
+"""
 
 
 WAITED_MS_MAX = 20_000
-"""How long to wait in all for a member that asks to be asked later; an honest one that serves four asks for less than 200 at once."""
+"""Maximum total wait for a validator that responds with "retry later". An honest validator serving
+four nodes asks for less than 200 ms at a time.
+"""
 
 
 PAUSE_MS_MIN = 10
-"""The shortest pause before such a member is asked again, whatever it says."""
+"""Minimum delay before retrying, whatever delay the validator requested."""
 
 
 HEIGHT_MAX = 2**63 - 1
@@ -57,20 +62,22 @@ _log = structlog.get_logger("join")
 
 
 class Sources(Protocol):
-    """The members that can be asked."""
+    """The validators from which a snapshot can be requested."""
 
     async def members(self) -> list[NodeId]:
-        """Return the connected members, ascending; none if nobody connected in time."""
+        """Return the sorted ids of the connected validators, or an empty list if none connects in
+        time.
+        """
         ...
 
     async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
-        """Return the answer, or None if it did not come in time."""
+        """Send a request to `peer` and return its response, or None on timeout."""
         ...
 
 
 @dataclass(slots=True)
 class SnapshotFetcher:
-    """Fills `target`, which may hold what an earlier call fetched."""
+    """Downloads a snapshot into `target`, resuming any earlier partial download."""
 
     genesis: Genesis
     target: WritableStore
@@ -79,18 +86,22 @@ class SnapshotFetcher:
     verify: Verify = verify_vote
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     own: Own | None = None
-    """What this node still has of its ledger. The new ledger begins at the same height, and takes from it the blocks that members have pruned."""
+    """What remains of this node's ledger. The new ledger starts at the same height and uses it for
+    blocks that the validators have pruned.
+    """
     dropped: dict[NodeId, str] = field(default_factory=dict)
-    """Members that gave something false, and what; they are not asked again."""
+    """Validators that sent invalid data, with the reason. They are not contacted again."""
     _silent: set[NodeId] = field(default_factory=set)
-    """Members that did not answer their last question in time. They are asked again when nobody else is left."""
+    """Validators whose last request timed out. They are retried only when no others remain."""
     _horizon_from: NodeId | None = None
-    """The member whose horizon the target begins at, if it was given in this call."""
+    """The validator that supplied the target's pruning boundary during this run, if any."""
     _turn: int = 0
     _failures: int = 0
 
     async def run(self) -> int:
-        """Fill the target. Returns the height, or 0 if no member has a block. Raises `OperationalError` if nobody gives the rest now."""
+        """Download the snapshot and return its height, or 0 if no validator has a block. Raises
+        `OperationalError` if no validator can currently supply the rest.
+        """
         if self.target.get(schema.FINAL) is not None:
             return int.from_bytes((self.target.get(schema.FINAL) or b"")[:8], "big")
         made = Snapshot(self.genesis, self.target, self.verify)
@@ -107,16 +118,18 @@ class SnapshotFetcher:
             if await self._rows(made, source):
                 return made.height
 
-    # -- blocks --------------------------------------------------------------------------------------------------------
+    # Blocks
 
     async def _begin_at_own(self, made: Snapshot, own: Own) -> None:
-        """Begin where this node's ledger did, or else above its archive, so that later archive files join on to the earlier ones."""
+        """Start where this node's old ledger started, or else just above its archive, so that
+        future archive files are contiguous with the existing ones.
+        """
         begins = own.beginning(made.genesis_link)
         if begins is None:
             return
         (horizon,) = begins
         for steps in await self._steps_to(0 if horizon is None else horizon.epoch, own):
-            with suppress(Refused):  # damaged here, or false
+            with suppress(Refused):  # damaged locally, or invalid
                 made.begin(horizon, steps)
                 run = own.outlines(made.height + 1)
                 if run is not None and made.take_outlines(run):
@@ -130,7 +143,9 @@ class SnapshotFetcher:
         made.begin(None)
 
     async def _steps_to(self, epoch: int, own: Own) -> list[Sequence[EpochStep]]:
-        """Return candidates for the epochs' members up to `epoch`: from this node's own disk, then from members."""
+        """Return candidate histories of validator set changes up to `epoch`, first from the local
+        disk and then from peers.
+        """
         found: list[Sequence[EpochStep]] = []
         if (steps := own.steps(epoch)) is not None:
             found.append(steps)
@@ -141,7 +156,9 @@ class SnapshotFetcher:
         return found
 
     def _take_own(self, made: Snapshot, whole_from: int) -> bool:
-        """Take the blocks below `whole_from` from this node's own disks. Returns False if the next one is not there."""
+        """Load blocks below `whole_from` from local storage. Return False if the next block is
+        unavailable.
+        """
         before = made.height
         while self.own is not None and made.height + 1 < whole_from:
             run = self.own.outlines(made.height + 1)
@@ -153,10 +170,12 @@ class SnapshotFetcher:
         return made.height > before
 
     async def _begin_at_horizon(self, made: Snapshot) -> bool:
-        """Begin where an honest member begins that has pruned its old blocks, and take its first blocks.
+        """Start at the pruning boundary of an honest validator and download the first blocks.
+        Return False if no validator supplies valid blocks.
 
-        A lying member may name a horizon that is too high or too low. How many members may lie is not known before the present members
-        are, so a horizon that proves too high is given up later (`_begin_elsewhere`). Returns False if no member's blocks hold.
+        A faulty validator may report a boundary that is too high or too low. The number of
+        tolerated faults is unknown until the current validator set is known, so a boundary that
+        turns out to be too high is abandoned later (`_begin_elsewhere`).
         """
         given: list[tuple[int, NodeId, GiveHorizon]] = []
         for peer in await self.sources.members():
@@ -181,7 +200,9 @@ class SnapshotFetcher:
         return False
 
     def _begin_elsewhere(self, made: Snapshot, late: TooLate) -> None:
-        """Delete what was fetched above a horizon that no honest member has, and drop the member that gave it."""
+        """Discard a download that started at too high a pruning boundary, and drop the validator
+        that supplied the boundary.
+        """
         if self._horizon_from is not None:
             self.dropped[self._horizon_from] = str(late)
             _log.warning("source dropped", source=self._horizon_from, why=str(late))
@@ -194,12 +215,12 @@ class SnapshotFetcher:
         made.start_over()
 
     async def _outlines(self, made: Snapshot, anchor: Certificate | None) -> None:
-        """Take outlines up to the anchor, or without one until no member has more."""
+        """Download block outlines up to `anchor` or, if it is None, until no validator has more."""
         last = HEIGHT_MAX if anchor is None else anchor.height
         passed = set(self._silent) if made.height else set()
-        """Members that have just given nothing."""
+        """Validators whose last response contained no blocks."""
         pruned: set[NodeId] = set()
-        """Members that do not have the next blocks any more."""
+        """Validators that have pruned the next blocks."""
         if self.own is not None and not made.height:
             await self._begin_at_own(made, self.own)
         while made.height < last:
@@ -215,7 +236,9 @@ class SnapshotFetcher:
     async def _outlines_of(
         self, peer: NodeId, made: Snapshot, anchor: Certificate | None, pruned: set[NodeId]
     ) -> bool:
-        """Ask one member for the next outlines. Returns False if it gave none that hold."""
+        """Request the next block outlines from one validator. Return False if it supplied no valid
+        ones.
+        """
         asked = AskOutlines(made.height + 1, HEIGHT_MAX if anchor is None else anchor.height)
         answer = await self._asked(peer, asked)
         if isinstance(answer, BelowSnapshot):
@@ -238,9 +261,10 @@ class SnapshotFetcher:
     async def _past_pruned(
         self, peer: NodeId, made: Snapshot, whole_from: int, pruned: set[NodeId]
     ) -> bool:
-        """A member has pruned the next blocks: take them from this node's own disks, or begin where members begin.
+        """Handle a validator that has pruned the next blocks, by loading them locally or starting
+        at the validators' pruning boundary.
 
-        Returns False if neither works, and raises if no member has the next block.
+        Returns False if neither works. Raises if no validator has the next block.
         """
         if self._take_own(made, whole_from):
             self._failures = 0
@@ -252,13 +276,13 @@ class SnapshotFetcher:
             pruned.add(peer)
             if not {*await self.sources.members()} - {*self.dropped} - pruned:
                 if self.own is not None:
-                    raise TooLate(f"nobody has block {made.height + 1}")
-                raise Damaged(f"members have no blocks below {whole_from} any more")
+                    raise TooLate(f"no validator has block {made.height + 1}")
+                raise Damaged(f"the validators no longer have blocks below {whole_from}")
         self._failed()
         return False
 
     async def _next_peer(self, passed: set[NodeId]) -> NodeId | None:
-        """Return the next member that is neither dropped nor in `passed`, or None."""
+        """Return the next validator that is neither dropped nor in `passed`, or None."""
         while True:
             here = [each for each in await self.sources.members() if each not in self.dropped]
             if not here:
@@ -270,10 +294,12 @@ class SnapshotFetcher:
             self._turn += 1
             return left[self._turn % len(left)]
 
-    # -- the state -----------------------------------------------------------------------------------------------------
+    # State
 
     async def _resumed(self, made: Snapshot) -> NodeId | None:
-        """Return the member whose state an earlier call began to take, if it is still connected."""
+        """Return the validator that was serving an interrupted state download, if it is still
+        connected.
+        """
         taking = made.taking
         if taking is None:
             return None
@@ -285,7 +311,9 @@ class SnapshotFetcher:
         return None
 
     async def _begun(self, made: Snapshot) -> NodeId | None:
-        """Take all blocks, and begin with the state of the last one. Returns the member that gives it; None if nobody has a block."""
+        """Download all block outlines and start downloading the latest state. Return the validator
+        that serves it, or None if no validator has a block.
+        """
         while True:
             await self._outlines(made, None)
             if made.height:
@@ -294,11 +322,13 @@ class SnapshotFetcher:
                     self._silent.clear()
                 elif await self._state_of(peer, made):
                     return peer
-            elif not self._silent:  # else a silent member may have blocks
+            elif not self._silent:  # an unresponsive validator may have blocks
                 return None
 
     async def _state_of(self, peer: NodeId, made: Snapshot) -> bool:
-        """Ask one member for the state of its last block, and take the blocks up to there. Returns False if it gives none that holds."""
+        """Start a state download from one validator and fetch the blocks up to its height. Return
+        False if it offers no valid state.
+        """
         answer = await self._asked(peer, AskState(0, 0))
         certificate = answer.certificate if isinstance(answer, StateChunk) else None
         if not isinstance(answer, StateChunk) or certificate is None:
@@ -316,13 +346,15 @@ class SnapshotFetcher:
             if certificate.epoch == made.epoch:
                 self._drop(peer, refused)
             else:
-                self._failed()  # members changed meanwhile
+                self._failed()  # the validator set changed in the meantime
             return False
         _log.info("takes the state", source=peer, height=made.height)
         return True
 
     async def _rows(self, made: Snapshot, source: NodeId) -> bool:
-        """Take the state from `source`. Returns False if another one must be begun."""
+        """Download the state chunks from `source`. Return False if the state download must be
+        restarted.
+        """
         silent_once = False
         while (taking := made.taking) is not None:
             _, height, number = taking
@@ -346,10 +378,12 @@ class SnapshotFetcher:
             self.progress("state", number, 0)
         return False
 
-    # -- one question --------------------------------------------------------------------------------------------------
+    # Requests
 
     async def _asked(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
-        """Return the answer; wait if the member asks to be asked later. None if it gives no answer."""
+        """Send a request and return the response, or None on timeout. Waits and retries if the
+        validator is rate limiting.
+        """
         waited_ms = 0
         self._silent.add(peer)
         while waited_ms <= WAITED_MS_MAX:
@@ -367,11 +401,14 @@ class SnapshotFetcher:
     def _failed(self) -> None:
         self._failures += 1
         if self._failures >= FAILURES_MAX:
-            named = "; ".join(f"member {peer}: {why}" for peer, why in sorted(self.dropped.items()))
+            named = "; ".join(
+                f"validator {peer}: {why}" for peer, why in sorted(self.dropped.items())
+            )
             raise OperationalError(
-                "no member gives the rest of the snapshot now. What was fetched is kept: run it again when members can be"
-                " reached, and list this node among their peers"
-                + (f". Not asked any more: {named}" if named else "")
+                "no validator can currently supply the rest of the snapshot. Progress has "
+                "been saved. Check that the validators are reachable and list this node as a "
+                "peer, then run the command again"
+                + (f". Dropped for sending invalid data: {named}" if named else "")
             )
 
     def _drop(self, peer: NodeId, refused: Refused) -> None:

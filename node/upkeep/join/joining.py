@@ -1,8 +1,10 @@
-"""`node run --join` and `observer run --join`: a node without a ledger takes one from the members' snapshot.
+"""`node run --join` and `observer run --join`: create a new node's ledger from a snapshot served by
+the validators.
 
-The new ledger is made in `data/join`, verified as `ledger verify` does it, and then put in its place (`aside`). An interrupted call goes
-on when it is made again. Decided here: a member whose guard has signed is refused, since it would forget its votes. Not here: whom to
-ask (`fetching`), what a snapshot must prove (`snapshots`).
+The ledger is built in `data/join`, verified as by `ledger verify`, and moved into place (`aside`).
+An interrupted join resumes when run again. A validator whose double-sign guard has signed is
+refused, because it would have no record of its votes. `fetching` downloads the snapshot and
+`snapshots` verifies it.
 """
 
 from dataclasses import dataclass
@@ -27,7 +29,9 @@ from tallystick.node.upkeep.verify.verifying import verify
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The ledger that was put in place, and the members that gave something false."""
+    """The result of a join: the new ledger's height and state root, and the validators that sent
+    invalid data.
+    """
 
     height: int
     state_root: bytes
@@ -45,7 +49,9 @@ async def join(
     check_vote: Verify = verify_vote,
     archive: Archive | None = None,
 ) -> Joined | None:
-    """`join_in` a data folder that no process uses. `keys`: what its databases are sealed under; none if they are in clear."""
+    """Lock a data folder and run `join_in` on it. `keys` encrypt its databases and are empty for
+    unencrypted storage.
+    """
     with DataFolder(folder, keys) as held:
         return await join_in(held, genesis, sources, progress, signed, check_vote, archive)
 
@@ -59,23 +65,27 @@ async def join_in(
     check_vote: Verify,
     archive: Archive | None = None,
 ) -> Joined | None:
-    """Make the folder's ledger from the members' snapshot. Returns None if it has one already, or the network has no block yet.
+    """Create the folder's ledger from a snapshot. Return None if it already has a ledger or the
+    network has no blocks yet.
 
-    `signed`: this node's guard has signed. `archive`: where the node puts old blocks; then blocks get their transactions from there and from
-    members, so that later archive files join on to the earlier ones. Raises `OperationalError` if it cannot be done now; what was fetched
-    is kept for the next call.
+    `signed` indicates that this node's double-sign guard has signed before. If the node has an
+    `archive`, block transactions are also loaded from it and from validators, so that future
+    archive files are contiguous with the existing ones. On `OperationalError`, the downloaded data
+    is kept for the next attempt.
     """
     aside = Aside(folder, "join")
     if folder.has("ledger") and not aside.ready:
         if aside.exists:
             raise OperationalError(
-                f"{folder.path} has a ledger, and a join that was begun without one: remove {folder.path / 'join'}"
+                f"{folder.path} contains both a ledger and an unfinished join: remove "
+                f"{folder.path / 'join'}"
             )
         return None
     if signed:
         raise OperationalError(
-            "this node's guard has signed before and its ledger is gone: it has forgotten its votes, and a snapshot does"
-            " not hold them. Bring the bank back under its spare id (`tallystick node prepare-spare`)"
+            "this node's double-sign guard has signed before, but its ledger is missing. A "
+            "snapshot cannot restore its votes. Replace this validator using the bank's spare "
+            "id (`tallystick node prepare-spare`)"
         )
     if aside.ready:
         aside.exchange()
@@ -93,8 +103,9 @@ async def join_in(
     if report.findings:
         aside.drop()
         raise OperationalError(
-            f"what was joined does not hold on this disk: {report.findings[0].sentence()}. It was verified before it was"
-            f" written, so the disk or the memory cannot be trusted; nothing was put in place"
+            "the downloaded ledger failed verification on this disk: "
+            f"{report.findings[0].sentence()}. The data was valid before it was written, so "
+            "the disk or memory is faulty. The ledger was not installed"
         )
     aside.set_ready()
     aside.exchange()
@@ -102,9 +113,10 @@ async def join_in(
 
 
 async def _filled(fetcher: SnapshotFetcher, aside: Aside, archive: Archive | None) -> int:
-    """Fetch the snapshot, and with an archive the transactions of its blocks. Returns the height.
+    """Download the snapshot and return its height. If there is an archive, also load the blocks'
+    transactions.
 
-    What an earlier call fetched is deleted if it is damaged.
+    Damaged data from an earlier attempt is deleted.
     """
     target = fetcher.target
     archived = ArchivedBlocks(archive) if archive is not None and archive.has_files else None
@@ -119,7 +131,8 @@ async def _filled(fetcher: SnapshotFetcher, aside: Aside, archive: Archive | Non
     except (Refused, Damaged) as fault:
         aside.drop()
         raise OperationalError(
-            f"what was fetched before is damaged ({fault}) and was thrown away: run it again"
+            f"previously downloaded data is damaged ({fault}) and has been discarded: run the "
+            "command again"
         ) from None
 
 

@@ -1,11 +1,17 @@
-"""A ledger made from a snapshot: outlines of all blocks, then the state of the last one. Nothing is executed, nothing believed.
+"""Builds a ledger from a snapshot: the outlines of all blocks, then the state of the last block.
+Everything is verified and nothing is executed.
 
-What covers what. Headers and results: links, up to a quorum's certificate. Outcomes: `receipts_root`; body ids, and the
-transactions that took no id: `tx_root`; so the rows of exactly-once follow from certified bytes and none can be left out. Members of an epoch: the
-digest in the block that closed the one before. Accounts and records, windows among them: the state root of the last block;
-the entries of a window: its record.
-Decided here: that order, and what is durable when. It is a ledger only once the last batch is in, which names its last final
-block: whatever was cut off before is gone on with or thrown away. Not here: whom to ask (`fetching`).
+Each kind of data is verified against certified data:
+
+- Headers and results: the chain of block hashes, ending in a quorum certificate.
+- Outcomes: `receipts_root`. Body ids, and transactions that used no id: `tx_root`. The
+  deduplication rows are derived from these, so none can be omitted.
+- An epoch's validator set: the digest in the last block of the previous epoch.
+- Accounts and state records, including expiry windows: the last block's state root.
+- The entries of an expiry window: its state record.
+
+The store becomes a valid ledger only with the final batch, which records the last final block. An
+interrupted download is resumed or discarded. `fetching` chooses the peers.
 """
 
 from collections.abc import Sequence
@@ -43,45 +49,52 @@ from tallystick.node.upkeep.verify.rows import row_fault
 from tallystick.node.upkeep.verify.windows import check_windows
 
 ROWS_PER_TRANSACTION_MAX = 6
-"""Rows of the state that one transaction can add: an account, a window, a row of its entries, a payment that waits, and two more that
-nothing adds yet."""
+"""Maximum state rows that one transaction can add: an account, an expiry window, a row of window
+entries, a held payment, and two in reserve.
+"""
 
 ROWS_BELOW_HORIZON_MAX = 2**28
-"""Rows of a state that blocks below a horizon may have added, which nobody here has counted: 50 GB at most."""
+"""Allowance for state rows added by blocks below the pruning boundary, which cannot be counted
+here. At most 50 GB.
+"""
 
 ROWS_DELETED_AT_ONCE = 4_096
-"""Of a state that is thrown away, in one write."""
+"""Rows deleted per write when discarding a state."""
 
 
 class TooLate(Damaged):
-    """The horizon that this ledger begins at is a true one, and higher than any honest member's."""
+    """Raised when the ledger starts at a pruning boundary that is valid but higher than that of any
+    honest validator.
+    """
 
 
 class _Progress(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The row `schema.JOINING`."""
+    """Download progress, stored in the row `schema.JOINING`."""
 
     height: int
-    """Outlines are here up to this block."""
+    """Height of the last stored block outline."""
     transactions: int
-    """In all of them."""
+    """Total number of transactions in the stored outlines."""
     certificate: Certificate | None
-    """Over the block whose state is being taken."""
+    """Quorum certificate of the block whose state is being downloaded."""
     source: int
-    """Who gives it, by node id; `_NOBODY` while all rows are being deleted."""
+    """Id of the node that serves the state, or `_NOBODY` while all rows are being deleted."""
     number: int
-    """Its next chunk."""
+    """Number of the next state chunk."""
     rows: int
-    """Of it that are here."""
+    """Number of state rows stored so far."""
 
 
 _NOBODY = 2**16
-"""No node has this id."""
+"""A sentinel that is not a valid node id."""
 
 _PROGRESS = Codec(_Progress, bytes_max=64 * 1024)
 
 
 class Snapshot:
-    """One ledger in the making. `take_outlines` and `take_rows` raise `Refused` for what does not hold, and keep nothing of it."""
+    """A ledger being built from a snapshot. `take_outlines` and `take_rows` raise `Refused` for
+    invalid data and store none of it.
+    """
 
     def __init__(
         self, genesis: Genesis, target: WritableStore, verify: Verify = verify_vote
@@ -93,12 +106,12 @@ class Snapshot:
         first = Ledger(genesis, MemoryStore())
         self._first_rows = len(first.rows.drain())
         self.link: bytes = first.link
-        """Of the last block that is here."""
+        """Hash of the last stored block."""
         self.genesis_link = first.link
         self.epoch = 0
-        """Of the next block."""
+        """Epoch of the next block."""
         self._beginning: tuple[Horizon, Pairs] | None = None
-        """A horizon that no certificate covers yet, and its rows."""
+        """A pruning boundary that no certificate covers yet, and its rows."""
         stored = target.get(schema.JOINING)
         if stored is None:
             self._begin_empty()
@@ -112,7 +125,9 @@ class Snapshot:
         self._write({schema.at_height(schema.LINK, 0): self.genesis_link})
 
     def start_over(self) -> None:
-        """Forget everything that is here. A crash meanwhile is gone on from, by the next `Snapshot` of this target."""
+        """Discard all downloaded data. If this is interrupted, the next `Snapshot` on the same
+        target finishes it.
+        """
         self._at = _Progress(0, 0, None, _NOBODY, 0, 0)
         self._write({})
         self._delete(b"")
@@ -121,7 +136,7 @@ class Snapshot:
         self._begin_empty()
 
     def _delete(self, prefix: bytes) -> None:
-        """All rows below `prefix` but the one that says how far this has come."""
+        """Delete all rows with the given key prefix, except the progress row."""
         while True:
             rows = islice(self._target.scan(prefix), ROWS_DELETED_AT_ONCE)
             gone: Pairs = {key: None for key, _ in rows if key != schema.JOINING}
@@ -130,11 +145,13 @@ class Snapshot:
             self._target.write([gone])
 
     def _go_on(self, at: _Progress) -> None:
-        """Believe what an earlier call verified before it was written; the last look at the whole ledger judges it again."""
+        """Resume an earlier download. Its data was verified before being written, and the final
+        verification checks it again.
+        """
         self._at = at
         found = self._target.get(schema.at_height(schema.LINK, at.height))
         if found is None:
-            raise OperationalError(f"the link of height {at.height} is missing")
+            raise OperationalError(f"the block hash for height {at.height} is missing")
         self.link = found
         for _, stored in self._target.scan(schema.EPOCH):
             step = EPOCH_STEP.decode(stored)
@@ -144,11 +161,12 @@ class Snapshot:
     def _write(self, pairs: Pairs) -> None:
         self._target.write([pairs | {schema.JOINING: _PROGRESS.encode(self._at)}])
 
-    # -- blocks --------------------------------------------------------------------------------------------------------
+    # Blocks
 
     def begin(self, horizon: Horizon | None, epochs: Sequence[EpochStep] = ()) -> None:
-        """Begin above another's horizon and not with genesis; None: with genesis after all. It is kept with the first run, whose
-        certificate covers it."""
+        """Start above a peer's pruning boundary, or at genesis if `horizon` is None. The boundary
+        is stored with the first block range, whose certificate covers it.
+        """
         self._beginning = None
         if horizon is None:
             self._at, self.link, self.epoch = replace(self._at, height=0), self.genesis_link, 0
@@ -158,20 +176,25 @@ class Snapshot:
             self._epochs.follow(step)
             pairs[schema.at_height(schema.EPOCH, step.members.epoch)] = EPOCH_STEP.encode(step)
         if len(epochs) != horizon.epoch or len(pairs) != 1 + horizon.epoch:
-            raise _false(f"who votes above block {horizon.header.height} is not said")
+            raise _false(
+                f"the validator sets up to block {horizon.header.height} are missing or "
+                "inconsistent"
+            )
         self._beginning = horizon, pairs
         self._at = replace(self._at, height=horizon.header.height)
         self.link, self.epoch = horizon.link, horizon.epoch
 
     @property
     def height(self) -> int:
-        """Of the last block that is here."""
+        """Height of the last stored block."""
         return self._at.height
 
     def take_outlines(self, answer: Outlines, anchor: Certificate | None = None) -> int:
-        """Check a run above our last block and keep it; how many blocks it had, 0 if the sender has none.
+        """Verify and store the next range of block outlines. Return the number of blocks, or 0 if
+        the sender had none.
 
-        `anchor`: a certificate over the last block that is wanted, which a run may end with in the place of its own.
+        `anchor` is a certificate for the last block required. A range that reaches it is truncated
+        there and verified against it.
         """
         blocks = answer.blocks
         if not blocks:
@@ -182,34 +205,39 @@ class Snapshot:
             blocks = blocks[: max(0, anchor.height - self.height)]
             certificate = anchor
         if not blocks or certificate is None:
-            raise _false(f"blocks up to {ends} come without a certificate")
+            raise _false(f"blocks up to {ends} have no quorum certificate")
         link = self._chained(blocks)
         if (certificate.height, certificate.link) != (blocks[-1].header.height, link):
-            raise _false(f"the certificate is not of block {blocks[-1].header.height}")
+            raise _false(f"the quorum certificate does not match block {blocks[-1].header.height}")
         self.check(certificate)
         if self._beginning and (fault := self._beginning[0].fault(blocks[0].header)) is not None:
-            raise _false(f"the horizon is false: {fault}")
+            raise _false(f"invalid pruning boundary: {fault}")
         self._keep(blocks, certificate, answer.opens)
         return len(blocks)
 
     def _chained(self, blocks: tuple[BlockOutline, ...]) -> bytes:
-        """The link of the last one, if each stands on the one before and all are of one epoch."""
+        """Check that the blocks extend the chain within one epoch, and return the hash of the last
+        block.
+        """
         link = self.link
         for height, block in enumerate(blocks, self.height + 1):
             header = block.header
             if header.height != height or header.parent_link != link:
-                raise _false(f"block {height} does not stand on the one below")
+                raise _false(f"block {height} does not extend the previous block")
             if header.epoch != self.epoch:
-                raise _false(f"block {height} is of another epoch")
+                raise _false(f"block {height} belongs to a different epoch")
             link = link_of(header, block.result)
         return link
 
     def check(self, certificate: Certificate) -> None:
-        """`Refused` unless a quorum of its epoch's members voted to commit."""
+        """Raise `Refused` unless `certificate` has commit votes from a quorum of the current
+        epoch's validators.
+        """
         if not certificate.commits or certificate.epoch != self.epoch:
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,
-                f"the certificate of block {certificate.height} does not commit in epoch {self.epoch}",
+                f"the certificate of block {certificate.height} is not a commit certificate "
+                f"for epoch {self.epoch}",
             )
         self._epochs.check(certificate)
 
@@ -231,7 +259,7 @@ class Snapshot:
         epoch = self.epoch
         if last.result.next_epoch != NO_CHANGE:
             if opens is None:
-                raise _false(f"who votes after block {last.header.height} is not said")
+                raise _false(f"the validator set after block {last.header.height} is missing")
             step = EpochStep(last.header, last.result, certificate, opens)
             self._epochs.follow(step)
             epoch += 1
@@ -245,49 +273,64 @@ class Snapshot:
         self._write(pairs)
         self._beginning = None
 
-    # -- the state of the last one -------------------------------------------------------------------------------------
+    # State of the last block
 
     @property
     def taking(self) -> tuple[int, int, int] | None:
-        """(source, height, number of the next chunk) of the state that is being taken."""
+        """(source, height, next chunk number) of the state download in progress, or None."""
         at = self._at
         return None if at.certificate is None else (at.source, at.certificate.height, at.number)
 
     def begin_state(self, certificate: Certificate, source: int, rows: Sequence[Row] = ()) -> None:
-        """The state of the block that this certificate is over, which must be our last one, comes from `source` now. `rows`: of
-        chunk 0, which say what entries of windows its giver has no more."""
+        """Start downloading the state of the last stored block from `source`.
+
+        `certificate` must be for that block. `rows` come from chunk 0 and indicate which expiry
+        window entries the source has pruned.
+        """
         if (certificate.height, certificate.link) != (self.height, self.link):
-            raise _false(f"the state is not of block {self.height}")
+            raise _false(f"the offered state is not for block {self.height}")
         if any(key != schema.WINDOWS_FROM or len(value) != 16 for key, value in rows):
-            raise _false("the state begins with rows that are none of its own")
+            raise _false("the first state chunk contains unexpected rows")
         self._check_early_enough()
         self.drop_state()
         self._at = replace(self._at, certificate=certificate, source=source, number=1, rows=0)
         self._write(dict(rows))
 
     def _check_early_enough(self) -> None:
-        """`TooLate` if ids are still reserved that blocks below our horizon took: nobody could say so here."""
+        """Raise `TooLate` if blocks below the pruning boundary may have used ids that are still
+        reserved, because this node could not detect their reuse.
+        """
         horizon = horizon_of(self._target)
         time_ms = read_block(self._target, self.height).header.time_ms
         since_ms = reserved_since_ms(time_ms, self._genesis.parameters)
         if horizon is not None and horizon.header.time_ms >= since_ms:
-            raise TooLate(f"it begins with block {horizon.first}, which is too late")
+            raise TooLate(
+                f"the snapshot starts at block {horizon.first}, too late to cover all reserved ids"
+            )
 
     def take_rows(self, chunk: StateChunk) -> bool:
-        """Keep the next rows; True once they were the last. They are judged together, by `finish`."""
+        """Store the next chunk of state rows and return whether it was the last. `finish` verifies
+        the complete state.
+        """
         at = self._at
-        invariant(at.certificate is not None, "rows of a state that was not begun")
+        invariant(
+            at.certificate is not None, "received state rows before the state download was started"
+        )
         if (chunk.height, chunk.number) != (self.height, at.number):
-            raise _false(f"chunk {chunk.number} of height {chunk.height} is not the one asked for")
+            raise _false(
+                f"chunk {chunk.number} of height {chunk.height} is not the requested chunk"
+            )
         rows = dict(chunk.rows)
         if not chunk.last and not rows:
-            raise _false(f"chunk {chunk.number} is empty, and not the last")
+            raise _false(f"chunk {chunk.number} is empty but is not the last chunk")
         count = at.rows + len(rows)
         if len(rows) != len(chunk.rows) or count > self._rows_max:
-            raise _false(f"chunk {chunk.number}: more rows than a state can have")
+            raise _false(
+                f"chunk {chunk.number} has duplicate rows or exceeds the row limit for the state"
+            )
         for key, value in rows.items():
             if key[:1] not in STATE_TABLES:
-                raise _false(f"row {key.hex()} is not of the state")
+                raise _false(f"row {key.hex()} does not belong to a state table")
             if (fault := row_fault(key, value, self._genesis.engine)) is not None:
                 raise _false(f"row {key.hex()} {fault}")
         self._at = replace(at, number=at.number + 1, rows=count)
@@ -301,23 +344,30 @@ class Snapshot:
         return 1_000 + self._first_rows + counted + below
 
     def drop_state(self) -> None:
-        """Forget the state as far as it was taken; blocks stay. That it is not taken any more is durable first: rows that a
-        crash leaves are in nobody's way, rows that it took away would be missed in the end."""
+        """Discard the partially downloaded state but keep the blocks.
+
+        The progress row is reset first. Rows left over after a crash are harmless, whereas resuming
+        after some rows were deleted would leave the state incomplete.
+        """
         self._at = replace(self._at, certificate=None, source=0, number=0, rows=0)
         self._write({schema.WINDOWS_FROM: None})
         for table in STATE_TABLES:
             self._delete(table)
 
     def finish(self) -> None:
-        """The rows give the certified state root: make it a ledger, in one batch. `Refused`: they do not, and are dropped."""
-        invariant(self._at.certificate is not None, "a state without its certificate")
+        """Verify the state against the certified state root and finalize the ledger in one batch.
+        On a mismatch, discard the state and raise `Refused`.
+        """
+        invariant(self._at.certificate is not None, "the downloaded state has no certificate")
         root = read_block(self._target, self.height).result.state_root
         findings = Findings()
         check_state(self._target, self.height, root, findings)
-        if not findings.found:  # its records are certified, and say what entries their windows have
+        if not findings.found:  # the records are certified and define each window's entries
             mark = WINDOWS_MARK.decode(self._target.get(schema.RECORD + WINDOWS_KEY) or b"")
             if windows_from(self._target) > (mark.oldest_ms, 0):
-                findings.add(Depth.MERKLE, schema.WINDOWS_FROM, "leaves out windows that are open")
+                findings.add(
+                    Depth.MERKLE, schema.WINDOWS_FROM, "omits expiry windows that are still open"
+                )
             entries = sum(1 for _ in self._target.scan(schema.CONSUMED))
             check_windows(self._target, entries, findings)
         if findings.found:

@@ -1,11 +1,12 @@
-"""Reads and writes an archive: a folder of files `blocks-FIRST-LAST.seg`, each with rows that have been deleted from
-the ledger.
+"""The block archive: a folder of `blocks-FIRST-LAST.seg` files that hold rows pruned from the
+ledger.
 
-Decided here: a file is durable before `keep` returns, and none is ever replaced. Files may overlap: a file may have
-been written although its blocks were then not deleted, or the ledger may have been fetched again from other nodes.
-The same blocks with other signers in their certificates get a file `blocks-FIRST-LAST-2.seg` beside the first, and
-so do blocks whose first file does not open. Not here: what may be archived (`pruning`) and what may come back
-(`putting_back`).
+A file is durable before `keep` returns and is never replaced. Files may overlap, because blocks can
+be archived without then being deleted, or the ledger can be downloaded again. A second file,
+`blocks-FIRST-LAST-2.seg`, is written if the same blocks have certificates with different signers,
+or if the first file cannot be decrypted.
+
+`pruning` selects the blocks to archive and `putting_back` restores them.
 """
 
 import re
@@ -29,14 +30,14 @@ from tallystick.node.upkeep.stores import Keys
 from tallystick.node.upkeep.verify.damaged import Damaged, block_record
 
 OPEN_MAX: Final = 4
-"""Files whose rows are kept in memory, 4 MiB each."""
+"""Number of archive files cached in memory, 4 MiB each."""
 
 _NAME: Final = re.compile(r"blocks-([0-9]{16})-([0-9]{16})(?:-[0-9]+)?\.seg")
 
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """One file of an archive, and the heights in its name."""
+    """An archive file and the range of heights in its name."""
 
     path: Path
     first: int
@@ -44,21 +45,26 @@ class Archived:
 
 
 class Archive:
-    """The archive of one node. Two nodes must not share a folder, or they would read each other's files."""
+    """The block archive of one node. Nodes must not share an archive folder, or they would read
+    each other's files.
+    """
 
     def __init__(self, folder: Path, keys: Keys = ()) -> None:
-        """`keys` are those that may open its files; the last one seals new files. Without keys they are in clear."""
+        """Use the archive in `folder`. Any of `keys` may decrypt a file, and the last one encrypts
+        new files. Without keys, files are unencrypted.
+        """
         self.folder = folder
         self._keys = keys
 
     def keep(self, first: int, last: int, rows: Sequence[Row]) -> None:
-        """Write rows to a new file, durably, unless a file already has the same. Raises `OperationalError` if that
-        fails."""
+        """Durably write rows to a new archive file, unless an identical file exists. Raises
+        `OperationalError` on failure.
+        """
         name = f"blocks-{first:016}-{last:016}"
         path, copies = self.folder / f"{name}.seg", 1
         segment, keys = SEGMENT.encode(list(rows)), self._keys
         while path.exists():
-            # A file that is damaged or under another key is left alone.
+            # Skip a file that is damaged or encrypted with another key.
             with suppress(OperationalError):
                 if open_segment(path, _read(path), keys) == segment:
                     return
@@ -67,7 +73,7 @@ class Archive:
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise OperationalError(f"cannot make the archive: {error}") from None
+            raise OperationalError(f"cannot create the archive folder: {error}") from None
         write_file(path, seal(path.name, segment, keys[-1]) if keys else segment)
 
     @property
@@ -76,7 +82,7 @@ class Archive:
         return self.folder.is_dir() and bool(self.files())
 
     def files(self) -> list[Archived]:
-        """Return the files: those that begin highest come first, and among these the longest."""
+        """Return the archive files in descending order of first height, then of last height."""
         try:
             names = [(path, _NAME.fullmatch(path.name)) for path in self.folder.iterdir()]
         except OSError as error:
@@ -87,37 +93,40 @@ class Archive:
         return sorted(found, key=lambda file: (file.first, file.last, file.path), reverse=True)
 
     def rows(self, file: Archived) -> list[Row]:
-        """Return the rows of a file. Raises `OperationalError` naming the file if it was changed or cut, or if its
-        key is not here."""
+        """Return the rows of an archive file. Raises `OperationalError` if the file was modified or
+        truncated, or its key is unavailable.
+        """
         try:
             return SEGMENT.decode(open_segment(file.path, _read(file.path), self._keys))
         except Refused as refused:
-            raise OperationalError(f"{file.path} does not decode: {refused.detail}") from None
+            raise OperationalError(f"cannot decode {file.path}: {refused.detail}") from None
 
 
 class ArchivedBlocks:
-    """Finds blocks of an archive by height. Files that cannot be read are left out and named in `unread`."""
+    """Looks up archived blocks by height. Unreadable files are skipped and recorded in `unread`."""
 
     def __init__(self, archive: Archive) -> None:
-        """Raises `OperationalError` if the folder cannot be read."""
+        """Index the archive's files. Raises `OperationalError` if the folder cannot be read."""
         self._archive = archive
         self._files = archive.files()[::-1]
         self._firsts = [file.first for file in self._files]
         self._lasts = list(accumulate((file.last for file in self._files), max))
-        """For each file, the highest block in it or in a file before it."""
+        """For each file, the highest block in that file or any earlier one."""
         self._open: dict[Path, dict[bytes, bytes]] = {}
-        """The rows of the files that were read last: several files may hold the same blocks."""
+        """Cache of the most recently read files. Several files may contain the same blocks."""
         self.unread: dict[Path, str] = {}
 
     def reaches(self, height: int) -> bool:
-        """Return whether the files' names cover every block from 1 to `height`; their content is not checked."""
+        """Return whether the file names cover every block from 1 to `height`. File contents are not
+        checked.
+        """
         return all(
             first <= last + 1
             for first, last in zip((*self._firsts, height + 1), (0, *self._lasts), strict=True)
         )
 
     def end(self, genesis_link: bytes) -> Horizon | None:
-        """Return the horizon of a ledger that begins above the highest archived block, or None. It is not checked."""
+        """Return the unverified pruning boundary at the highest archived block, or None."""
         for file in sorted(self._files, key=lambda file: file.last, reverse=True):
             rows = self._rows(file)
             try:
@@ -136,7 +145,7 @@ class ArchivedBlocks:
         return None
 
     def find(self, height: int) -> Iterator[BlockRecord]:
-        """Yield every archived record of this height. They are not checked."""
+        """Yield every archived record for `height`, without verifying them."""
         key = schema.at_height(schema.BLOCK, height)
         at = bisect_right(self._firsts, height) - 1
         while at >= 0 and self._lasts[at] >= height:

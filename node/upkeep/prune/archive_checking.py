@@ -1,9 +1,10 @@
-"""`tallystick ledger verify` for an archive: checks whether its blocks could be put back, without doing so.
+"""`tallystick ledger verify` for an archive: checks that its blocks could be restored, without
+restoring them.
 
-Each file is checked as `putting_back` does it, from the highest down, each against the one above it. An archive does
-not say who the members of later epochs were, so without its ledger it can be checked only as far as the members of
-genesis go. Decided here: what counts as a fault. An archive that begins above block 1 is none: a node that joined
-from a snapshot never had the blocks below.
+Files are checked as in `putting_back`, from the highest down, each against the one above. An
+archive does not record later validator sets, so without its ledger it can be verified only if the
+genesis validator set is unchanged. An archive that starts above block 1 is not an error, because a
+node that joined from a snapshot never had the earlier blocks.
 """
 
 from dataclasses import dataclass
@@ -27,7 +28,7 @@ from tallystick.node.upkeep.verify.damaged import Damaged
 from tallystick.node.upkeep.verify.findings import Progress, silent
 
 ABOVE_MAX: Final = 2 * bounds.CATCH_UP_BLOCKS_MAX
-"""A block's certificate is its own or that of a block at most this far above it."""
+"""Maximum distance from a block to the later block whose certificate covers it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,11 +37,13 @@ class ArchiveReport:
 
     files: int
     first: int
-    """The lowest block that can be put back; 0 if none can."""
+    """The lowest block that can be restored, or 0 if none can."""
     last: int
     """The highest block that was checked."""
     faults: tuple[str, ...]
-    """One sentence for each damaged file, and for each gap, also one between archive and ledger."""
+    """One message per damaged file and per gap, including a gap between the archive and the
+    ledger.
+    """
 
 
 def check_archive(
@@ -50,10 +53,11 @@ def check_archive(
     progress: Progress = silent,
     check_vote: Verify = verify_vote,
 ) -> ArchiveReport:
-    """Check every file, and return the report. `ledger` is the one that the archive belongs to.
+    """Verify every archive file and return a report. `ledger` is the ledger from which the blocks
+    were pruned.
 
-    Raises `OperationalError` if the folder cannot be read, or if the members have changed since genesis and there is
-    no ledger to say who they were.
+    Raises `OperationalError` if the folder cannot be read, or if the validator set has changed
+    since genesis and no ledger is given.
     """
     files = archive.files()
     highest = max((file.last for file in files), default=0)
@@ -84,9 +88,12 @@ def check_archive(
 
 
 def _bottom_of(ledger: Store) -> MemoryStore:
-    """Return what the next lower file is checked against: the ledger's horizon, the members of each
-    epoch, and its first blocks. These may span several files, since a run of blocks that was
-    fetched from a peer shares the certificate of its last block."""
+    """Return the rows needed to verify the next lower file: the ledger's pruning boundary,
+    validator sets and first blocks.
+
+    These blocks may span several files, because a block range fetched from a peer shares the
+    certificate of its last block.
+    """
     first = first_of(ledger)
     keys = [schema.at_height(schema.LINK, 0), schema.HORIZON]
     keys += [schema.at_height(schema.BLOCK, at) for at in range(first, first + ABOVE_MAX)]
@@ -95,8 +102,9 @@ def _bottom_of(ledger: Store) -> MemoryStore:
 
 
 def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> MemoryStore:
-    """Return a ledger that begins above the highest archived block with a certificate of its own. The few blocks
-    above that one are certified by blocks that are still in the ledger."""
+    """Return an empty ledger that starts above the highest archived block that has its own
+    certificate. The certificates for the few later blocks are still in the real ledger.
+    """
     store = MemoryStore()
     store.write([Ledger(genesis, MemoryStore()).rows.drain()])
     for file in archive.files():
@@ -110,8 +118,8 @@ def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> Memo
             header = record.header
             if header.epoch:
                 raise OperationalError(
-                    f"the members have changed since genesis, and {archive.folder} does not say who they were: add --config, whose"
-                    f" ledger does"
+                    f"the validator set has changed since genesis, and {archive.folder} does "
+                    "not record the changes: add --config to read them from the node's ledger"
                 )
             if record.certificate.height == header.height:
                 horizon = Horizon(header, record.result, Peaks().joined())

@@ -1,8 +1,9 @@
-"""Completes outlines to whole blocks, with transactions from a damaged ledger, from an archive, or from members.
+"""Turns block outlines into full blocks, using transactions from a damaged ledger, an archive or
+validators.
 
-An outline's header is certified and has the root of the block's transactions, so transactions that give this root
-are accepted from anybody. Decided here: which source is used first, and from which height on the ledger then says
-that its blocks are whole. Not here: where outlines come from (`fetching`, `putting_back`).
+An outline's certified header contains the transaction root, so matching transactions can be
+accepted from any source. This module sets the order of the sources and records the height from
+which the ledger has full blocks. Outlines come from `fetching` and `putting_back`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -32,20 +33,25 @@ from tallystick.node.upkeep.verify.damaged import Damaged, read_block, read_hori
 from tallystick.node.upkeep.verify.findings import Progress, silent
 
 STEP_BLOCKS: Final = 64
-"""Members are asked for this many blocks at a time, from the top down; for fewer if no member has all of them."""
+"""Blocks per request, working downwards. The range shrinks if no validator has all of it."""
 
 ASKED_TWICE: Final = 2
-"""How often each member is asked: one that did not answer has time for us again by the second time."""
+"""Attempts per validator. One that was rate limiting should have capacity again by the second
+attempt.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 Find = Callable[[int], Iterable[BlockRecord]]
-"""Returns every record that a source has for a height, whole or not, and not checked."""
+"""Callback that returns a source's records for a height, unverified and possibly without
+transactions.
+"""
 
 
 class Own:
-    """What a node still has of its ledger on its own disks, damaged or not. Callers must check it against
-    certificates."""
+    """The blocks that remain in a node's local ledger and archive, possibly damaged. Callers must
+    verify them against certificates.
+    """
 
     def __init__(self, source: Store | None, archived: ArchivedBlocks | None) -> None:
         self._source = source
@@ -53,7 +59,9 @@ class Own:
 
     @property
     def reaches_genesis(self) -> bool:
-        """Whether the archive has every block from 1 up to the ledger, so that everything can be executed again."""
+        """Whether the archive has every block from 1 to the start of the ledger, so that the chain
+        can be re-executed from genesis.
+        """
         try:
             horizon = None if self._source is None else read_horizon(self._source)
         except Damaged:
@@ -64,7 +72,9 @@ class Own:
         )
 
     def find(self, height: int) -> Iterator[BlockRecord]:
-        """Yield the records of a height, the ledger's first, then the archive's; this is a `Find`."""
+        """Yield the records for `height`, first from the ledger and then from the archive.
+        Implements `Find`.
+        """
         if self._source is not None:
             with suppress(Damaged):
                 yield read_block(self._source, height)
@@ -72,8 +82,12 @@ class Own:
             yield from self._archived.find(height)
 
     def beginning(self, genesis_link: bytes) -> tuple[Horizon | None] | None:
-        """Return the ledger's horizon in a tuple, (None,) if it has all blocks. If the ledger cannot be read, return
-        the horizon above its archive instead; None if neither can be read."""
+        """Return the ledger's pruning boundary as a 1-tuple, which is `(None,)` if it was never
+        pruned.
+
+        Falls back to the top of the archive if the ledger is unreadable, and returns None if both
+        are.
+        """
         if self._source is not None:
             with suppress(Damaged):
                 return (read_horizon(self._source),)
@@ -81,7 +95,9 @@ class Own:
         return None if horizon is None else (horizon,)
 
     def steps(self, epoch: int) -> list[EpochStep] | None:
-        """Return the steps from genesis to this epoch; None if one cannot be read."""
+        """Return the validator set changes from genesis to `epoch`, or None if one is
+        unreadable.
+        """
         try:
             return [self._step(at + 1) for at in range(epoch)]
         except Damaged:
@@ -95,14 +111,15 @@ class Own:
                 else self._source.get(schema.at_height(schema.EPOCH, epoch))
             )
             if stored is None:
-                raise Damaged(f"the members of epoch {epoch} are missing")
+                raise Damaged(f"the validator set of epoch {epoch} is missing")
             return EPOCH_STEP.decode(stored)
         except (OperationalError, Refused) as error:
             raise Damaged(str(error)) from None
 
     def outlines(self, height: int) -> Outlines | None:
-        """Return outlines of the blocks from `height` to the next one with its own certificate, in the form in which
-        a member sends them; None if one is missing."""
+        """Return outlines from `height` to the next block that has its own certificate, in the
+        format of a validator's response. Return None if a block is missing.
+        """
         run: list[BlockRecord] = []
         while len(run) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
             record = next(iter(self.find(height + len(run))), None)
@@ -122,8 +139,10 @@ class Own:
 
 
 def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[int]:
-    """Add the transactions to blocks that are stored as outlines, as far as `find` has them. Returns the heights
-    that still lack them, highest first. The ledger then counts as whole above the first of these."""
+    """Add transactions from `find` to blocks stored as outlines, and return the heights still
+    incomplete, highest first. The ledger records that it has full blocks above the highest of
+    these.
+    """
     first, above = first_of(store), whole_from(store)
     lacking: list[int] = []
     pairs: Pairs = {}
@@ -153,7 +172,7 @@ def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[
 
 
 def _are_all_of(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
-    """Return whether these are all transactions of the certified block."""
+    """Return whether `bodies` are exactly the transactions of the certified block."""
     if len(bodies) != len(outline.bodies) or not all(bodies):
         return False
     return root_of([body_id(raw) for raw in bodies]) == outline.header.tx_root
@@ -165,7 +184,7 @@ def _whole_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, 
 
 
 class Members(Protocol):
-    """What is needed of `fetching.Sources`."""
+    """The subset of `fetching.Sources` that this module uses."""
 
     async def members(self) -> list[NodeId]: ...
 
@@ -175,8 +194,11 @@ class Members(Protocol):
 async def fill_from_members(
     store: WritableStore, sources: Members, progress: Progress = silent
 ) -> list[int]:
-    """Do as `fill`, with blocks from members, highest first. Returns the heights that were completed. Members keep
-    blocks from some height on, so nothing below a block that no member has is asked for."""
+    """Download the transactions for block outlines from validators, highest first, and return the
+    completed heights.
+
+    Stops at the first block that no validator has, because validators prune from the bottom.
+    """
     first, above = first_of(store), whole_from(store)
     came: list[int] = []
     top, step = above - 1, STEP_BLOCKS
@@ -202,8 +224,9 @@ async def fill_from_members(
 async def _fill_up_to(
     store: WritableStore, sources: Members, begin: int, top: int, came: list[int]
 ) -> bool:
-    """Complete the blocks up to `top`, in as many answers as it takes. Returns False if no member has them, although
-    one had lower ones."""
+    """Complete the blocks from `begin` to `top`, using as many requests as needed. Return False if
+    no validator has the remaining blocks.
+    """
     while begin <= top:
         taken = await _fill_from_one(store, sources, begin, top)
         if not taken:
@@ -214,10 +237,12 @@ async def _fill_up_to(
 
 
 async def _fill_from_one(store: WritableStore, sources: Members, begin: int, top: int) -> list[int]:
-    """Complete blocks from `begin` on with one member's answer, and return their heights, which have no gap; empty
-    if no member had them."""
+    """Complete consecutive blocks from `begin` with one validator's response, and return their
+    heights. The list is empty if no validator has them.
+    """
     members = await sources.members()
-    # Ask in turn: each member sends a limited number of bytes a second, and does not answer beyond that.
+    # Rotate through the validators, because each limits its bytes per second and ignores excess
+    # requests.
     turn = begin % len(members) if members else 0
     for peer in (members[turn:] + members[:turn]) * ASKED_TWICE:
         answer = await sources.ask(peer, AskBlocks(Height(begin)))

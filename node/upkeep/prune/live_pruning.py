@@ -1,10 +1,11 @@
-"""Prunes a running node's ledger, piece by piece, if `[storage] archive` names a folder; `ledger prune` does the same
-for a stopped node.
+"""Prunes a running node's ledger incrementally when `[storage] archive` is set. `ledger prune` does
+the same for a stopped node.
 
-A piece is read and archived on a thread, from rows that never change. Then the core is told (`events.Forget`), and
-deletes the rows with its other writes, so that the node still has only one writer. A crash at any moment leaves
-blocks in the ledger, in the archive, or in both, and the next start goes on from there. Decided here: how much of
-the machine pruning may take. Not here: what may be pruned (`pruning`).
+A worker thread reads a range of immutable rows and archives it. The core is then notified
+(`events.Forget`) and deletes the rows with its other writes, so the node still has a single writer.
+A crash leaves each block in the ledger, the archive or both, and pruning resumes at the next start.
+
+This module throttles the work, and `pruning` decides what may be pruned.
 """
 
 import asyncio
@@ -25,37 +26,40 @@ from tallystick.node.upkeep.prune.archive import Archive
 from tallystick.node.upkeep.prune.pruning import next_piece, next_windows
 
 REST: Final = 4
-"""The pause after a piece, as a multiple of the time that it took: pruning takes a fifth of one core, and a full
-load needs a twentieth."""
+"""Pause after each block range, as a multiple of its processing time. Pruning thus uses a fifth of
+a core; full load requires a twentieth.
+"""
 PACE: Final = 2
-"""Blocks are deleted at least this many times as fast as they were made, whatever that takes: on an overloaded
-machine a fifth of a core is not enough, and the disk would fill."""
+"""Minimum ratio of pruning speed to block production speed. It overrides `REST`, because on an
+overloaded machine a fifth of a core is not enough and the disk would fill.
+"""
 GATHER: Final = 32
-"""The pause after all old blocks are gone, as a fraction of a payment's longest validity: three quarters of an hour
-for a day. Without it every block would get an archive file of its own."""
+"""The maximum payment validity divided by this is the pause when nothing is left to prune (45
+minutes for one day). Without it, every block would get its own archive file.
+"""
 TROUBLE_S: Final = 60.0
-"""The pause after an error, such as a full disk under the archive."""
+"""Pause after an error, such as a full archive disk."""
 
 STEP_S: Final = 0.02
-"""The pause between two writes of deletions, so that blocks find the disk's writer free."""
+"""Pause between deletion writes, to leave the disk writer free for new blocks."""
 
 _log = structlog.get_logger("pruning")
 
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """Rows that the ledger may delete; each step is one write."""
+    """Rows that are ready to be pruned from the ledger, grouped into one step per write."""
 
     read_at: int
     steps: list[Pairs]
     is_all: bool = False
-    """True if nothing else may be deleted now."""
+    """True if nothing else can be pruned at present."""
     came_in_s: float = math.inf
-    """How long the network took to make these blocks."""
+    """Time that the network took to produce these blocks, in seconds."""
 
 
 class Pruner:
-    """Prunes one node's ledger. Call its methods on the loop's thread."""
+    """Background service that prunes a node's ledger. Call its methods on the event loop thread."""
 
     def __init__(
         self,
@@ -63,8 +67,12 @@ class Pruner:
         forget: Callable[[Pairs, int], None],
         gather_s: float,
     ) -> None:
-        """`next_gone` returns what may be deleted now, after it has been archived durably; it is called on a thread
-        of its own. `forget` tells the core to delete it. `gather_s` is the pause after nothing is left to delete."""
+        """Create the pruner.
+
+        `next_gone` runs on a worker thread, durably archives the next rows and returns their
+        deletions. `forget` passes deletions to the core. `gather_s` is the pause when nothing is
+        left to prune.
+        """
         self._next_gone = next_gone
         self._forget = forget
         self._gather_s = gather_s
@@ -75,7 +83,9 @@ class Pruner:
         self._task = in_background(self._serve(), "pruning")
 
     async def stop(self) -> None:
-        """Stop after the present piece: the database must not be closed while it is being read."""
+        """Stop after the current block range, because the database must not be closed during a
+        read.
+        """
         self._stopping.set()
         if self._task is not None:
             await self._task
@@ -86,7 +96,9 @@ class Pruner:
             pause_s = await self.piece()
 
     async def piece(self) -> float:
-        """Prune one piece, if there is one, and return how many seconds to wait before the next."""
+        """Prune the next block range, if any, and return the seconds to wait before the next
+        one.
+        """
         began_s = time.monotonic()
         try:
             gone = await asyncio.to_thread(self._next_gone)
@@ -121,8 +133,9 @@ def archiving(
     keep_ms: int,
     may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
 ) -> Callable[[], Gone | None]:
-    """Return the function that `Pruner` takes as `next_gone`. `archive` returns the archive with the key that seals
-    new files now. For the others see `next_piece`."""
+    """Build the `next_gone` callback for `Pruner`. `archive` returns the archive with the current
+    encryption key. See `next_piece` for the other arguments.
+    """
 
     def next_gone() -> Gone | None:
         windows = next_windows(store, genesis)

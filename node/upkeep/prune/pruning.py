@@ -1,12 +1,18 @@
 """Moves old blocks from the ledger into an archive.
 
-A block may be deleted once the ids that it took are free again (`contracts.deadlines`), so that no decision can
-depend on it, once there is a checkpoint above it, and once its payments that waited have ended long enough ago. It is
-then deleted whole, with its rows of taken ids; what remains is the horizon (`node.core.ledger.horizon`) and the
-state. The entries of a window are deleted once every block that could have entries in it is gone; the window's root
-remains. Decided here: that, and the order. A piece is durable in the archive before anything of it is deleted, in
-bounded steps, each one atomic write; so a call that was interrupted is simply repeated. A running node does the same
-by itself (`live_pruning`). Not here: the way back (`putting_back`).
+A block can be pruned when all of these conditions hold:
+
+- Its ids are no longer reserved (`contracts.deadlines`), so no decision can depend on it.
+- There is a checkpoint above it.
+- Its held payments were resolved long enough ago.
+
+The block is deleted together with its used-id rows, leaving the pruning boundary
+(`node.core.ledger.horizon`) and the state. An expiry window's entries are deleted once all blocks
+that could contribute to it are pruned, and its root is kept.
+
+A block range is durable in the archive before any of it is deleted. Deletion proceeds in small
+atomic writes, so an interrupted run can simply be repeated. `live_pruning` does this on a running
+node, and `putting_back` reverses it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -41,41 +47,45 @@ from tallystick.node.upkeep.verify.damaged import Damaged, final_of, read_block
 from tallystick.node.upkeep.verify.findings import Progress, silent
 
 STEP_ROWS: Final = 1_024
-"""Rows deleted in one write, not counting those of the block that exceeds this: 1 to 2 ms of the writer's time."""
+"""Rows deleted per write, rounded up to a whole block. Takes 1 to 2 ms on the writer thread."""
 
 WINDOW_STEPS: Final = 16
-"""How many writes of windows' entries are prepared at a time: enough for about as many payments as one segment
-holds."""
+"""Deletion writes prepared at a time for expiry window entries, covering about as many payments as
+one segment.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 _outcome = OUTCOME.decode_own
-"""Decodes an outcome without checking that its encoding is canonical: that was checked when it was certified."""
+"""Decodes an outcome without the canonical encoding check, which was done when the block was
+certified.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Some blocks that may be moved: about as many as one segment holds."""
+    """A range of blocks that can be pruned, about one segment in size."""
 
     read_at: int
-    """Height of the last final block when the rows were read. The core checks again what later blocks have changed
-    (`Ledger.forget`)."""
+    """Height of the last final block when the rows were read. The core rechecks rows that later
+    blocks changed (`Ledger.forget`).
+    """
     first: int
     last: int
     rows: list[Row]
-    """Rows for the archive: the horizon before the blocks, if there is one, and the blocks as they are stored.
-    Outlines are included, so that blocks archived before the ledger joined from a snapshot can be put back below
-    them."""
+    """Rows for the archive: the preceding pruning boundary, if any, and the stored blocks. Outlines
+    are included, so that blocks archived before a snapshot join can be restored below them.
+    """
     steps: list[Pairs]
-    """Rows to delete from the ledger afterwards; each step is one write."""
+    """Deletions to apply to the ledger afterwards, one step per write."""
     span_ms: int
     """Block time from the first to the last of these blocks."""
     is_full: bool
-    """True if there may be more blocks to move."""
+    """True if the range reached the size limit, so more blocks may be prunable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """The result of moving blocks, in either direction."""
+    """The result of pruning blocks or restoring them from the archive."""
 
     first: int
     """Height of the first block that the ledger has now."""
@@ -83,7 +93,7 @@ class Pruned:
     """Number of blocks that were moved."""
     files: int
     lacking: tuple[str, ...] = ()
-    """When blocks are put back: one sentence for each gap, and for each damaged file."""
+    """After a restore, one message per gap and per damaged file."""
 
 
 def next_piece(
@@ -92,16 +102,18 @@ def next_piece(
     keep_ms: int = 0,
     may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
 ) -> Piece | None:
-    """Return the lowest blocks that may be moved, or None. `keep_ms`: younger blocks stay in any case. `may_be_retaken`
-    returns whether a later block may have taken the ids of a block of this time again (`TakenIds.may_be_retaken`); each
-    id is then looked up.
+    """Return the oldest range of blocks that can be pruned, or None.
 
-    Reads only what never changes, so any thread may call it. Raises `OperationalError` if the ledger cannot be read,
-    or if its transactions are not those that were certified.
+    Blocks younger than `keep_ms` are always kept. `may_be_retaken` reports whether ids used at a
+    given block time may have been reused since (`TakenIds.may_be_retaken`), in which case each id
+    is looked up.
+
+    Reads only immutable rows, so it is safe on any thread. Raises `OperationalError` if the ledger
+    is unreadable or its transactions do not match the certified ones.
     """
     final = _final(store)
     until_ms = _until_ms(store, genesis, final, keep_ms)
-    # While blocks are made, a payment ends at most so much later than it was ordered.
+    # While blocks are being produced, a held payment is resolved within this time of being ordered.
     ended_ms = until_ms + genesis.parameters.max_validity_ms + genesis.parameters.window_ms
     newest = store.get(schema.CHECKPOINT_NEWEST)
     height = final - 1 if newest is None else min(final - 1, int.from_bytes(newest, "big"))
@@ -114,11 +126,11 @@ def next_piece(
     while at <= height and size < SEGMENT_BYTES:
         record = _block(store, at)
         if record.header.time_ms >= until_ms:
-            break  # block times never fall
+            break  # block times never decrease
         if root_of(body_ids_of(record)) != record.header.tx_root:
             raise OperationalError(
-                f"the transactions of block {at} are damaged: nothing of it was archived."
-                f" `tallystick ledger repair` mends it"
+                f"the transactions of block {at} are damaged, so it was not archived. Run "
+                "`tallystick ledger repair`"
             )
         outcomes = [_outcome(encoded) for encoded in record.outcomes]
         if not _all_ended_before(store, outcomes, ended_ms):
@@ -136,12 +148,16 @@ def next_piece(
 
 
 def next_windows(store: Store, genesis: Genesis) -> list[Pairs]:
-    """Return deletions of windows' entries whose blocks are all gone, in steps, each for one write. If there are
-    more, the next call returns them."""
+    """Return deletions for the entries of expiry windows whose blocks have all been pruned, one
+    step per write. Call again for any that remain.
+    """
     horizon, window_ms = horizon_of(store), genesis.parameters.window_ms
     if horizon is None:
         return []
-    mark = present(store.get(schema.RECORD + WINDOWS_KEY), "the mark of windows is missing")
+    mark = present(
+        store.get(schema.RECORD + WINDOWS_KEY),
+        "the state record that tracks expiry windows is missing",
+    )
     end_ms = min(horizon.header.time_ms, WINDOWS_MARK.decode(mark).oldest_ms)
     start_ms, number = windows_from(store)
     if not start_ms:
@@ -170,8 +186,9 @@ def prune(
     progress: Progress = silent,
     keep_ms: int = 0,
 ) -> Pruned:
-    """Move all blocks that may be moved, and return the result. Raises `OperationalError` if it cannot go on now;
-    what was moved stays moved."""
+    """Move all prunable blocks to the archive and return the result. On `OperationalError`, the
+    progress made so far is kept.
+    """
     begin, files = first_of(store), 0
     while (piece := next_piece(store, genesis, keep_ms)) is not None:
         archive.keep(piece.first, piece.last, piece.rows)
@@ -187,8 +204,9 @@ def prune(
 
 
 class _Leaving:
-    """Collects the deletions for blocks that are moved, in steps. Each step ends with a block, and sets the horizon
-    there."""
+    """Groups the deletions for pruned blocks into steps. Each step ends at a block and advances the
+    pruning boundary to it.
+    """
 
     def __init__(
         self, store: Store, horizon: Horizon | None, may_be_retaken: Callable[[int], bool]
@@ -216,14 +234,14 @@ class _Leaving:
         return self._steps
 
     def _end_step(self) -> None:
-        last = present(self._last, "a step without a block")
+        last = present(self._last, "pruning step contains no block")
         self._horizon = moved(self._horizon, last.header, last.result, self._links)
         self._pairs[schema.HORIZON] = HORIZON.encode(self._horizon)
         self._steps.append(self._pairs)
         self._pairs, self._links = {}, []
 
     def _rows_of(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> Iterator[bytes]:
-        """Yield the keys of all rows that the ledger has for this block alone."""
+        """Yield the keys of all ledger rows that belong only to this block."""
         height = record.header.height
         for table in (schema.BLOCK, schema.LINK):
             yield schema.at_height(table, height)
@@ -243,7 +261,9 @@ class _Leaving:
                 yield key
 
     def _took(self, key: bytes, height: int) -> bool:
-        """Return whether the row still belongs to this block, and not to a later one that has taken the id again."""
+        """Return whether the used-id row still refers to this block and not to a later one that
+        reused the id.
+        """
         stored = self._store.get(key)
         return stored is not None and schema.place_in(stored, 32)[0] == height
 
@@ -256,7 +276,7 @@ def _final(store: Store) -> int:
 
 
 def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
-    """Return the block time from which on all blocks stay."""
+    """Return the block time at and after which all blocks must be kept."""
     if not final:
         return 0
     time_ms = _block(store, final).header.time_ms
@@ -264,10 +284,11 @@ def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
 
 
 def _all_ended_before(store: Store, outcomes: Sequence[Outcome], time_ms: int) -> bool:
-    """Return whether every payment that began to wait with these outcomes has ended in a block before `time_ms`.
+    """Return whether every payment that these outcomes put on hold was resolved in a block before
+    `time_ms`.
 
-    The receipt of an end needs the payment's bytes and the row of its id, which go with the block that ordered it.
-    After a long outage that block is old while the payment still waits.
+    The final receipt needs the payment's bytes and its used-id row, which are pruned with the block
+    that ordered it. After a long outage, that block can be old while the payment is still held.
     """
     ends = (store.get(schema.ENDED + each.digest) for each in outcomes if not each.final)
     return all(end is not None and schema.place_in(end, 0)[2] < time_ms for end in ends)
@@ -278,9 +299,11 @@ def _block(store: Store, height: int) -> BlockRecord:
         return read_block(store, height)
     except Damaged as damaged:
         raise OperationalError(
-            f"block {height} {damaged}: `tallystick ledger verify` says more"
+            f"block {height} {damaged}: run `tallystick ledger verify` for details"
         ) from None
 
 
 def _link(store: Store, height: int) -> bytes:
-    return present(store.get(schema.at_height(schema.LINK, height)), "a block without its link")
+    return present(
+        store.get(schema.at_height(schema.LINK, height)), "stored block has no block hash row"
+    )

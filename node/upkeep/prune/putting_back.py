@@ -1,9 +1,9 @@
-"""Puts blocks back from an archive into the ledger, highest first, with all rows that the ledger had for them.
+"""Restores archived blocks to the ledger, highest first, together with their derived rows.
 
-Nothing in an archive is trusted: each file is checked like a ledger of its own (`chain`), from its horizon up to the
-ledger's first block, certificates included. Decided here: which rows are made again from a block, and that each file
-is one atomic write. The entries of windows are made from the blocks, too, and come last; if that is interrupted,
-repeat the call. Not here: checkpoints, since a newer one covers the old ones.
+The archive is not trusted. Each file is verified like a ledger (`chain`), including certificates,
+from its pruning boundary up to the ledger's first block, and is then applied in one atomic write.
+Expiry window entries are rebuilt from the blocks at the end; if that is interrupted, repeat the
+call. Checkpoints are not restored, because a newer checkpoint covers the old ones.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -53,18 +53,18 @@ def put_back(
     progress: Progress = silent,
     check_vote: Verify = verify_vote,
 ) -> Pruned:
-    """Put back every archived block that follows on the ledger without a gap, and the transactions of blocks that are
-    stored as outlines. Returns the result.
+    """Restore all archived blocks that are contiguous with the ledger, and the transactions of
+    blocks stored as outlines.
 
-    Its `lacking` says which blocks are still missing, and which files are damaged, missing, or sealed with another
-    key. Raises `OperationalError` if the folder cannot be read.
+    The result's `lacking` lists blocks that are still missing and files that are damaged, missing
+    or encrypted with another key. Raises `OperationalError` if the folder cannot be read.
     """
     begin, files = first_of(store), 0
     unread: dict[Path, str] = {}
     for file in archive.files():
         first = first_of(store)
         if file.first >= first or file.last < first - 1:
-            continue  # its blocks are here already, or some above them are missing
+            continue  # already present, or there is a gap above it
         try:
             pairs = rows_back(store, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
@@ -83,14 +83,15 @@ def put_back(
             (file.first for file in archive.files() if file.path not in unread), default=first
         )
         below = min(first, begins) - 1
-        lacking += [told_heights(1, below, f"in no file of {archive.folder}")] if below else []
+        lacking += [told_heights(1, below, f"not in any file of {archive.folder}")] if below else []
     lacking += told_without(outlines, archive)
     return Pruned(first, begin - first, files, tuple(lacking))
 
 
 def unreadable(archive: Archive, first: int, known: Container[Path]) -> dict[Path, str]:
-    """Return the unreadable files that hold blocks below `first`, each with the reason, so that all are reported at
-    once."""
+    """Return the error for each unreadable archive file with blocks below `first`, so that all can
+    be reported together.
+    """
     found: dict[Path, str] = {}
     for file in archive.files():
         if file.first < first and file.path not in known:
@@ -105,21 +106,24 @@ def unreadable(archive: Archive, first: int, known: Container[Path]) -> dict[Pat
 
 
 def gaps_below(archive: Archive, first: int, unread: Container[Path]) -> Iterator[str]:
-    """Yield one sentence for each gap below `first`: blocks that no readable file holds, down to the lowest file."""
+    """Yield a message for each range of blocks between the lowest archive file and `first` that no
+    readable file contains.
+    """
     for file in sorted(archive.files(), key=lambda file: file.last, reverse=True):
         if file.path in unread or file.first >= first:
             continue
         if file.last < first - 1:
             yield told_heights(
-                file.last + 1, first - 1, f"in no file of {archive.folder} that can be read"
+                file.last + 1, first - 1, f"not in any readable file of {archive.folder}"
             )
         first = file.first
 
 
 def told_without(outlines: Sequence[int], archive: Archive) -> Iterator[str]:
-    """Yield one sentence for each run of blocks that are here without their transactions. `outlines` are their
-    heights, highest first."""
-    why = f"here without their transactions, which no file of {archive.folder} has"
+    """Yield a message for each range of blocks stored without transactions. `outlines` are their
+    heights, highest first.
+    """
+    why = f"stored without transactions, and no file of {archive.folder} contains them"
     last = None
     for at, height in enumerate(outlines):
         last = height if last is None else last
@@ -135,15 +139,16 @@ def told_heights(first: int, last: int, what: str) -> str:
 def rows_back(
     store: Store, genesis: Genesis, file: Archived, rows: list[Row], check_vote: Verify
 ) -> Pairs:
-    """Return the rows that a file brings back. Raises `OperationalError` unless a quorum certified its blocks and
-    the ledger follows on them."""
+    """Verify an archive file and return the ledger rows that restore it. Raises `OperationalError`
+    unless its blocks are certified by a quorum and lead up to the ledger's first block.
+    """
     path, first = file.path, first_of(store)
     try:
         horizon, records = contents_of(file, rows)
         records = [record for record in records if record.header.height < first]
-        stands_on = present(horizon_of(store), "a ledger that lacks blocks has no horizon").link
+        stands_on = present(horizon_of(store), "pruned ledger has no pruning boundary").link
         if link_of(records[-1].header, records[-1].result) != stands_on:
-            raise Damaged(f"block {first - 1} is not the one that this ledger stands on")
+            raise Damaged(f"block {first - 1} is not the parent of this ledger's first block")
         pairs = {key: row for record in records for key, row in _rows_of_block(record).items()}
         _walk(store, genesis, horizon, [*records, *_certifying(store, records)], check_vote)
     except Damaged as damaged:
@@ -158,25 +163,26 @@ def rows_back(
 
 
 def contents_of(file: Archived, rows: list[Row]) -> tuple[Horizon | None, list[BlockRecord]]:
-    """Return the horizon below the file's blocks, and the blocks. Raises `Damaged` if they are not those in the
-    file's name."""
+    """Return an archive file's pruning boundary and blocks. Raises `Damaged` if the blocks do not
+    match the file name.
+    """
     horizon = None
     if rows and rows[0][0] == schema.HORIZON:
         horizon, rows = HORIZON.decode(rows[0][1]), rows[1:]
     heights = range(file.first, file.last + 1)
     if len(rows) != len(heights) or (1 if horizon is None else horizon.first) != file.first:
-        raise Damaged("it holds other blocks than its name says")
+        raise Damaged("its blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
         record = block_record(value)
         if key != schema.at_height(schema.BLOCK, height) or record.header.height != height:
-            raise Damaged("it holds other blocks than its name says")
+            raise Damaged("its blocks do not match the range in its name")
         records.append(record)
     return horizon, records
 
 
 def _rows_of_block(record: BlockRecord) -> Pairs:
-    """Return every row that the ledger has for a block alone."""
+    """Return all ledger rows that belong only to this block."""
     outline, height = outline_of(record), record.header.height
     rows = rows_of(outline, check_outline(outline), record.certificate)
     rows[schema.at_height(schema.BLOCK, height)] = _encode(record)
@@ -185,7 +191,9 @@ def _rows_of_block(record: BlockRecord) -> Pairs:
 
 
 def _certifying(store: Store, records: list[BlockRecord]) -> Iterator[BlockRecord]:
-    """Yield the blocks above these whose certificates they carry, and those that these in turn need."""
+    """Yield the later blocks needed, directly or transitively, to verify the certificates of
+    `records`.
+    """
     height = records[-1].header.height
     certified = max(record.certificate.height for record in records)
     while height < certified:
@@ -202,7 +210,7 @@ def _walk(
     records: list[BlockRecord],
     check_vote: Verify,
 ) -> None:
-    """Check the blocks like a ledger that begins with them. Raises `Damaged` if anything is wrong."""
+    """Verify the blocks as a standalone ledger. Raises `Damaged` on any error."""
     alone = MemoryStore(dict(store.scan(schema.EPOCH)))
     for record in records:
         alone.write([_rows_of_block(record)])
@@ -218,17 +226,18 @@ def _walk(
 
 
 def _is_taken_again(store: Store, key: bytes, first: int) -> bool:
-    """Return whether a block that is still in the ledger has taken the id again."""
+    """Return whether a block still in the ledger has reused this id."""
     stored = store.get(key) if key[:1] == schema.TAKEN else None
     return stored is not None and schema.place_in(stored, 32)[0] >= first
 
 
-# -- windows -----------------------------------------------------------------------------------------------------------
+# Expiry windows
 
 
 def put_back_windows(store: WritableStore, genesis: Genesis) -> None:
-    """Put back the entries of every window whose blocks are all here again. They count only once the last one is
-    written."""
+    """Rebuild the entries of every expiry window whose blocks have all been restored. They take
+    effect only with the last write.
+    """
     end_ms, gone = windows_from(store)
     begin_ms = _whole_windows_from(store, genesis)
     if (end_ms, gone) <= (begin_ms, 0):
@@ -255,7 +264,9 @@ def put_back_windows(store: WritableStore, genesis: Genesis) -> None:
 
 
 def _lacks_deadlines(store: Store, end_ms: int) -> bool:
-    """Return whether a block before `end_ms` is here without its transactions, which alone contain their deadlines."""
+    """Return whether any block before `end_ms` lacks its transactions, which are the only source of
+    their deadlines.
+    """
     for height in range(first_of(store), whole_from(store)):
         record = read_block(store, height)
         if record.header.time_ms >= end_ms:
@@ -266,7 +277,9 @@ def _lacks_deadlines(store: Store, end_ms: int) -> bool:
 
 
 def _whole_windows_from(store: Store, genesis: Genesis) -> int:
-    """Return the start of the first window that lacks no block; 0 if none lacks any."""
+    """Return the start of the first expiry window whose blocks are all present, or 0 if no blocks
+    are missing.
+    """
     horizon, parameters = horizon_of(store), genesis.parameters
     if horizon is None:
         return 0
@@ -275,7 +288,9 @@ def _whole_windows_from(store: Store, genesis: Genesis) -> int:
 
 
 def _entries_of(record: BlockRecord, window_ms: int) -> dict[int, bytes]:
-    """Return what the block consumed in each window, in the form of `contracts.consumption`."""
+    """Return the entries that the block adds to each expiry window, in the format of
+    `contracts.consumption`.
+    """
     entries: dict[int, bytes] = {}
     for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True):
         outcome, start_ms = (

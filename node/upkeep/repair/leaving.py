@@ -1,9 +1,9 @@
-"""Archives the whole blocks of a damaged ledger that the new ledger will not contain, because it begins above them.
+"""Archives the intact blocks of a damaged ledger that fall below the start of its replacement.
 
-That happens when nobody has the blocks between these and the members' oldest ones: the node was away for too long,
-or a block is damaged here and has been pruned everywhere else. Decided here: what archive files can hold of a ledger
-with gaps. A file begins with the horizon below its first block, so the first block above a gap cannot be archived.
-Not here: archiving blocks of sound ledgers (`pruning`).
+This happens when no node has the blocks between these and the validators' oldest blocks: either the
+node was offline too long, or a block is damaged here and pruned everywhere else. An archive file
+starts with the pruning boundary below its first block, so the first block after a gap cannot be
+archived. `pruning` archives blocks of intact ledgers.
 """
 
 from collections.abc import Iterator
@@ -24,26 +24,27 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def archive_rest(source: Store, archive: Archive, heights: range) -> set[int]:
-    """Archive the whole blocks of these heights, which begin with the ledger's first. Returns the heights that were
-    archived."""
+    """Archive the full blocks in `heights`, which starts at the ledger's first block, and return
+    the archived heights.
+    """
     kept: set[int] = set()
     try:
         for first, last, rows in _files(source, heights):
             archive.keep(first, last, rows)
             kept.update(range(first, last + 1))
     except (Damaged, InvariantError):
-        return kept  # without links nothing says which block the others follow
+        return kept  # the remaining blocks cannot be chained without their hashes
     return kept
 
 
 def _files(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
     below = read_horizon(source)
     links = [_link(source, 0)] if below is None else []
-    """The links above the horizon `below`."""
+    """The block hashes above the pruning boundary `below`."""
     rows: list[Row] = _head(below)
     begin, size = heights.start, 0
     last: BlockRecord | None = None
-    """The last block of the file so far; None if it has none yet."""
+    """The last block added to the current file, or None if it is empty."""
     stands = True
     for height in heights:
         record = _whole(source, height)
@@ -72,7 +73,7 @@ def _head(below: Horizon | None) -> list[Row]:
 def _link(source: Store, height: int) -> bytes:
     found = read(source, schema.at_height(schema.LINK, height))
     if found is None:
-        raise Damaged(f"the link of height {height} is missing")
+        raise Damaged(f"the block hash for height {height} is missing")
     return found
 
 

@@ -1,9 +1,10 @@
-"""Reads what this node has promised from its damaged database: its votes (engine, guard, blocks stored before a vote),
-and payments that it holds for others. Evidence against others proves itself, and is copied as far as it can be read.
+"""Recovers a node's commitments from its damaged database: its votes (consensus state, double-sign
+guard record, and blocks stored before voting) and payments stored for other nodes.
 
-Decided here: these rows are copied unchanged, or the repair is refused. A member that may have forgotten a vote and
-votes again under its id betrays its bank; the record cannot be rebuilt, since nobody else has it. Not here: the
-guard's file, which is read and never written.
+These rows must be copied unchanged, or the repair is refused. No other node has them, and a
+validator that has lost a vote could equivocate under its bank's id. Equivocation evidence is
+self-verifying and is copied where readable. The double-sign guard file is read elsewhere and never
+written.
 """
 
 from dataclasses import dataclass
@@ -18,14 +19,17 @@ from tallystick.node.upkeep.verify.damaged import Damaged, read
 from tallystick.node.upkeep.verify.rows import row_fault
 
 WAY_OUT = (
-    "A member that may have forgotten a vote must not vote again under its id, and nobody else can tell it what it signed."
-    " The way out is the bank's spare id: activate it, give it new keys, a new guard and an empty data folder, and let it"
-    " catch up. Keep this folder as evidence"
+    "A validator that may have lost a vote must not vote again under the same id, and no "
+    "other node can restore its votes. Activate the bank's spare id with new keys, a new "
+    "double-sign guard and an empty data folder, and let it catch up. Keep this folder as "
+    "evidence"
 )
 
 
 class Forgotten(OperationalError):
-    """Raised when the record of promises is damaged: this node's id must not be used any more."""
+    """Raised when a validator's record of its votes is damaged, so that its node id must not be
+    used again.
+    """
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what}. {WAY_OUT}.")
@@ -33,19 +37,22 @@ class Forgotten(OperationalError):
 
 @dataclass(frozen=True, slots=True)
 class Promises:
-    """Rows to copy into the new ledger."""
+    """The node's own commitments, as rows to copy into the repaired ledger."""
 
     rows: dict[bytes, bytes]
     lost_batches: tuple[str, ...] = ()
-    """One sentence for each batch of held payments that cannot be read; f other members hold each of them."""
+    """One message per unreadable batch of stored payments. f other validators also store each
+    batch.
+    """
 
 
 def promises_of(
     store: Store, engine: EngineName, height: int, guard_record: bytes | None
 ) -> Promises:
-    """Return every promise above `height`. `guard_record` is the record beside the key, None if the key never signed.
+    """Return the node's commitments above `height`. `guard_record` comes from the double-sign guard
+    file, and is None if the key never signed.
 
-    Raises `Forgotten` if a row is damaged, or if the guard is ahead of the database.
+    Raises `Forgotten` if a row is damaged or the guard is ahead of the database.
     """
     rows: dict[bytes, bytes] = {}
     for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):
@@ -61,15 +68,16 @@ def promises_of(
     if _sequence(guard_record) > _sequence(rows.get(schema.GUARD)):
         raise Forgotten("the double-sign guard is ahead of the database")
     rows.update(_pending(store, engine, height))
-    batches, lost = _readable(store, schema.BATCH, "held payments", engine)
+    batches, lost = _readable(store, schema.BATCH, "stored payments", engine)
     evidence, _ = _readable(store, schema.EVIDENCE, "evidence", engine)
     checkpoints, _ = _readable(store, schema.CHECKPOINT, "checkpoints", engine)
     return Promises(rows | batches | evidence | checkpoints | _said(store, engine), lost)
 
 
 def _said(store: Store, engine: EngineName) -> dict[bytes, bytes]:
-    """Return what the node has said about checkpoints, as far as it can be read. The rest may be lost: it follows
-    from the ledger, so nothing that contradicts it can be signed."""
+    """Return the node's readable checkpoint rows. Losing one is safe, because checkpoints are
+    derived from the ledger and cannot conflict.
+    """
     rows: dict[bytes, bytes] = {}
     for key in (schema.CHECKPOINT_SAID, schema.CHECKPOINT_NEWEST):
         try:
@@ -82,27 +90,27 @@ def _said(store: Store, engine: EngineName) -> dict[bytes, bytes]:
 
 
 def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes]:
-    """Return the stored blocks above the last final one for which this node has voted."""
+    """Return the stored blocks above the last final block for which this node has voted."""
     rows: dict[bytes, bytes] = {}
     try:
         for key, value in store.scan(schema.PENDING):
             if (fault := row_fault(key, value, engine)) is not None:
                 raise Forgotten(
-                    f"the block {key[1:].hex()}, kept before a vote, is damaged: it {fault}"
+                    f"block {key[1:].hex()}, which was stored before a vote, is damaged: it {fault}"
                 )
             if BLOCK_DATA.decode(value).header.height > height:
                 rows[key] = value
     except OperationalError as error:
         if isinstance(error, Forgotten):
             raise
-        raise Forgotten(f"the blocks kept before votes cannot be read: {error}") from None
+        raise Forgotten(f"cannot read the blocks that were stored before voting: {error}") from None
     return rows
 
 
 def _readable(
     store: Store, table: bytes, name: str, engine: EngineName
 ) -> tuple[dict[bytes, bytes], tuple[str, ...]]:
-    """Return the readable rows of a table, and one sentence for each that is not."""
+    """Return the readable rows of a table, and a message for each unreadable row."""
     rows: dict[bytes, bytes] = {}
     lost: list[str] = []
     try:
@@ -123,4 +131,4 @@ def _sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence
     except Refused as refused:
-        raise Forgotten(f"the guard's record does not decode: {refused.detail}") from None
+        raise Forgotten(f"cannot decode the double-sign guard record: {refused.detail}") from None

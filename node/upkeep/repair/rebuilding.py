@@ -1,9 +1,10 @@
-"""Rebuilds a whole ledger from certified blocks: from the damaged ledger where it still has them, else from peers.
+"""Rebuilds a ledger from certified blocks, taken from the damaged ledger where possible and
+otherwise from peers.
 
-The damaged disk is treated like one more peer: a block counts if links lead to it from genesis, if a quorum's
-certificate covers it, and if executing it gives the certified result. That is a node's normal catch-up
-(`node.core.sharing.catch_up`). Decided here: who is asked for which height. The new ledger is written in synced
-batches, so the work goes on after a crash.
+The damaged disk is treated as one more untrusted peer, using the node's normal catch-up
+(`node.core.sharing.catch_up`). A block is accepted if it chains back to genesis, a quorum
+certificate covers it, and executing it gives the certified result. The new ledger is written in
+synced batches, so a rebuild resumes after a crash.
 """
 
 from collections.abc import Awaitable, Callable
@@ -28,16 +29,21 @@ from tallystick.node.upkeep.prune.filling import Own
 from tallystick.node.upkeep.verify.findings import Progress, silent
 
 ANSWERS_MAX = 12
-"""How many useless answers of peers are accepted for one height before the repair gives up: each of four members is
-asked three times."""
+"""Failed requests for one height after which the repair gives up: three for each of four
+validators.
+"""
 
 AskPeers = Callable[[int], Awaitable[Blocks | None]]
-"""Asks the next peer for blocks from a height on; returns its answer, or None if none came in time."""
+"""Callback that requests blocks from the next peer, starting at a height. Returns None on
+timeout.
+"""
 
 
 @dataclass(slots=True)
 class Rebuilding:
-    """One rebuilding. `target` is the new ledger; `source` is the damaged one, None if it cannot even be opened."""
+    """Rebuilds a ledger into `target`. `source` is the damaged ledger, or None if it cannot be
+    opened.
+    """
 
     genesis: Genesis
     source: Store | None
@@ -45,15 +51,15 @@ class Rebuilding:
     ask_peers: AskPeers | None = None
     verify: Verify = verify_vote
     own: Own | None = None
-    """Everything that this node has on its disks; None: only `source`."""
+    """All local sources of blocks, or None to use only `source`."""
     fetched: list[int] = field(default_factory=list)
     """Heights of the blocks that came from peers."""
 
     async def run(self, floor: int, progress: Progress = silent) -> Ledger:
-        """Rebuild the ledger up to height `floor` at least, and return it.
+        """Rebuild the ledger to at least height `floor` and return it.
 
-        Raises `OperationalError` naming the block that nobody has, and `InvariantError` if executing a certified
-        block does not give its result here.
+        Raises `OperationalError` if a block is unavailable, and `InvariantError` if executing a
+        certified block gives a different result.
         """
         ledger = Ledger(self.genesis, self.target)
         self._keep(ledger)
@@ -89,12 +95,15 @@ class Rebuilding:
                 if bodies is not None:
                     return bodies
         raise OperationalError(
-            f"block {first}, or one up to its certificate, is damaged or missing here, and no peer gave it."
-            f" What was rebuilt so far is kept; run the command again when a member can be reached{self._below(first)}"
+            f"block {first}, or a later block needed for its certificate, is damaged or "
+            "missing, and no peer supplied it. Progress has been saved; run the command again "
+            f"when you can reach a validator{self._below(first)}"
         )
 
     def _below(self, height: int) -> str:
-        """Return advice for the error message if this ledger never had the block whole; else an empty text."""
+        """Return extra advice for the error message if this ledger never had the full block, and an
+        empty string otherwise.
+        """
         try:
             first = 1 if self.source is None else whole_from(self.source)
         except OperationalError:
@@ -102,16 +111,16 @@ class Rebuilding:
         if height >= first:
             return ""
         return (
-            f" that has whole blocks from {height} on ({RejectReason.BELOW_SNAPSHOT.code}: this ledger has none below {first})."
-            f" With --from-snapshot none is needed"
+            f" that has full blocks from {height} on ({RejectReason.BELOW_SNAPSHOT.code}: this "
+            f"ledger has none below {first}). Alternatively, use --from-snapshot"
         )
 
 
 def run_on_disk(own: Own, first: int) -> Blocks:
-    """Return the final blocks from `first` to the next one with a certificate of its own, if all are readable and
-    whole; else none.
+    """Return the local blocks from `first` to the next block that has its own certificate, or no
+    blocks if any is unreadable or incomplete.
 
-    Never more than that, so that each block keeps the certificate that it had.
+    The range never extends further, so that each block keeps its original certificate.
     """
     blocks: list[FinalBlock] = []
     size = 0
@@ -119,7 +128,7 @@ def run_on_disk(own: Own, first: int) -> Blocks:
         height = first + len(blocks)
         record = next(filter(is_whole, own.find(height)), None)
         if record is None:
-            break  # damaged, or below a snapshot: a peer has its transactions
+            break  # damaged or only an outline, so fetch it from a peer
         size += 300 + sum(map(len, record.bodies)) + 3 * len(record.bodies)
         if size > RUN_BYTES_MAX:
             break

@@ -1,10 +1,10 @@
-"""`tallystick ledger repair`: reports what is damaged, rebuilds the ledger from certified blocks, and replaces the
-damaged one.
+"""`tallystick ledger repair`: reports the damage, rebuilds the ledger from certified blocks and
+replaces the damaged ledger.
 
-Decided here: the order. First the promises, since a member that may have forgotten one is refused before anything is
-done; then the new ledger is made beside the old one; then it is verified; then it replaces the old one. After an
-interruption, run it again and it goes on. The guard's file and the vote key are never opened for writing, and the
-damaged ledger is kept under another name.
+The node's commitments are recovered first, so that a validator that may have lost a vote is refused
+before any change. The new ledger is then built in a staging folder, verified and swapped in. An
+interrupted repair resumes when run again. The double-sign guard file and the vote key are never
+opened for writing, and the damaged ledger is kept under another name.
 """
 
 from contextlib import suppress
@@ -47,20 +47,22 @@ from tallystick.node.upkeep.verify.findings import Depth, Finding, Progress, sil
 from tallystick.node.upkeep.verify.verifying import verify
 
 CARRIED_PER_WRITE = 256
-"""Promises copied in one write: blocks and batches have up to a megabyte each."""
+"""Commitment rows copied per write. A block or batch can be up to 1 MB."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """The node whose ledger is repaired."""
+    """The node whose ledger is being repaired."""
 
     folder: Path
     genesis: Genesis
     member: bool
     guard_record: bytes | None = None
-    """The record of the guard beside the key; None if it never signed, and for an observer."""
+    """The record from the double-sign guard file, or None for an observer or a key that never
+    signed.
+    """
     keys: Keys = ()
-    """The keys that open its data folder; none for a plain one."""
+    """The keys that decrypt the data folder. Empty if it is unencrypted."""
     archive: Archive | None = None
     """The archive of its pruned blocks, if it has one."""
 
@@ -80,11 +82,13 @@ class Repaired:
     """The folder of the damaged ledger; None if it was not replaced."""
     lost_batches: tuple[str, ...]
     without: tuple[int, ...] = ()
-    """Heights of blocks that are stored as outlines, because neither this node's disks nor any member has their
-    transactions."""
+    """Heights of blocks stored as outlines because their transactions are unavailable both locally
+    and from validators.
+    """
     only_kept: tuple[int, ...] = ()
-    """Heights of whole blocks that only the damaged ledger has: nobody has the block above them any more, and they
-    could not be archived."""
+    """Heights of full blocks that exist only in the damaged ledger, because the next block is
+    unavailable and they could not be archived.
+    """
 
 
 async def repair(
@@ -98,12 +102,14 @@ async def repair(
     sources: Sources | None = None,
     snapshot: bool = False,
 ) -> Repaired:
-    """Repair the ledger in `node.folder`, which no node may use meanwhile, and return what was done.
+    """Repair the ledger in `node.folder` and return the result. The node must be stopped.
 
-    `rebuild`: make a new ledger even if no damage is found. `give_up_held`: go on even if payments that this node
-    holds for others are lost here. `sources` are asked for a snapshot if blocks are no longer to be had, or in any
-    case if `snapshot` is True. Raises `Forgotten` if this node's promises are damaged, and `OperationalError` if the
-    repair cannot be done (now).
+    `rebuild` forces a rebuild even if no damage is found. `give_up_held` continues even if payments
+    stored for other nodes are lost. A snapshot is requested from `sources` if old blocks are
+    unavailable or `snapshot` is True.
+
+    Raises `Forgotten` if the node's vote records are damaged, and `OperationalError` if the repair
+    cannot be completed now.
     """
     with DataFolder(node.folder, node.keys) as folder:
         return await repair_in(
@@ -130,7 +136,7 @@ async def repair_in(
     sources: Sources | None = None,
     snapshot: bool = False,
 ) -> Repaired:
-    """Do what `repair` does, in a folder that the caller has locked."""
+    """Run `repair` in a folder that the caller has already locked."""
     aside = Aside(folder, "repair")
     if aside.ready:
         kept = aside.exchange()
@@ -154,8 +160,9 @@ async def repair_in(
                 promises = promises_of(source, node.genesis.engine, floor, node.guard_record)
         if promises.lost_batches and not give_up_held:
             raise OperationalError(
-                f"{promises.lost_batches[0]}. This node said that it holds these payments; f other members hold each of them,"
-                f" too. Nothing was changed; add --give-up-held to go on without"
+                f"{promises.lost_batches[0]}. This node acknowledged storing these payments, "
+                "and f other validators also store each of them. Nothing was changed; add "
+                "--give-up-held to continue without them"
             )
         own, came = Own(source, _archived(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):
@@ -192,8 +199,9 @@ async def repair_in(
 
 
 def _opened(folder: Folder, node: Node) -> WritableStore | None:
-    """Open and return the damaged ledger. Returns None if LevelDB cannot open it and the node has no promises to
-    lose (an observer, or a member that never signed)."""
+    """Open the damaged ledger. Return None if it cannot be opened and the node has no votes to lose
+    (an observer, or a validator that never signed).
+    """
     try:
         return folder.ledger()
     except KeyringDamaged:
@@ -207,7 +215,7 @@ def _opened(folder: Folder, node: Node) -> WritableStore | None:
 
 
 def _archived(node: Node) -> ArchivedBlocks | None:
-    """Return the node's archived blocks; None if it has not archived any."""
+    """Return the node's archived blocks, or None if it has no archive folder."""
     if node.archive is None or not node.archive.folder.is_dir():
         return None
     return ArchivedBlocks(node.archive)
@@ -221,8 +229,12 @@ async def _begin_from_snapshot(
     progress: Progress,
     check_vote: Verify,
 ) -> list[int]:
-    """Begin the new ledger with a snapshot from members. If no member gives one, leave the ledger empty, provided
-    the archive is enough to execute everything again. Returns the heights whose transactions came from members."""
+    """Initialize the new ledger from a snapshot, and return the heights whose transactions came
+    from validators.
+
+    If no validator supplies a snapshot but the archive reaches back to genesis, the ledger is left
+    empty for re-execution.
+    """
     target = aside.open()
     try:
         return await _from_snapshot(
@@ -238,9 +250,10 @@ async def _begin_from_snapshot(
 
 
 async def _from_snapshot(fetcher: SnapshotFetcher) -> list[int]:
-    """Load a snapshot from members into the new ledger, and complete its blocks with the transactions that this node
-    or a member has. Returns the heights whose transactions came from members."""
-    target, own = fetcher.target, present(fetcher.own, "a repair without its own ledger")
+    """Download a snapshot and complete its blocks with transactions from local storage or
+    validators. Return the heights that validators supplied.
+    """
+    target, own = fetcher.target, present(fetcher.own, "repair has no local block source")
     try:
         if not await fetcher.run():
             return []
@@ -250,7 +263,8 @@ async def _from_snapshot(fetcher: SnapshotFetcher) -> list[int]:
         put_back_windows(target, fetcher.genesis)
     except (Refused, Damaged) as fault:
         raise OperationalError(
-            f"what was fetched before is damaged ({fault}): remove the folder `repair` beside the ledger, and run it again"
+            f"previously downloaded data is damaged ({fault}): remove the `repair` folder next "
+            "to the ledger and run the command again"
         ) from None
     return came
 
@@ -261,8 +275,9 @@ def _without_transactions(target: Store) -> tuple[int, ...]:
 
 
 def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tuple[int, ...]:
-    """Return the heights of whole blocks below the new ledger's first one that only the damaged ledger has, because
-    they could not be archived."""
+    """Archive the full blocks below the new ledger's first block, and return the heights that
+    remain only in the damaged ledger.
+    """
     if source is None:
         return ()
     found: list[int] = []
@@ -280,8 +295,9 @@ def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tu
 
 
 def _final_in_record(source: Store) -> int:
-    """Return the height up to which this member's Raft record calls blocks final: they must be in the ledger before
-    it votes again. Returns 0 if the record is missing or damaged, which `promises_of` reports."""
+    """Return the final height in this validator's Raft record, which the ledger must reach before
+    the node votes again. Return 0 if the record is missing or damaged; `promises_of` reports that.
+    """
     try:
         stored = read(source, schema.ENGINE)
         return 0 if stored is None else RAFT_RECORD.decode(stored).final_height
@@ -290,8 +306,9 @@ def _final_in_record(source: Store) -> int:
 
 
 def _lacks_blocks(source: Store | None) -> bool:
-    """Return whether the damaged ledger was pruned or joined from a snapshot, so that perhaps nobody has all its
-    blocks."""
+    """Return whether the damaged ledger was pruned or joined from a snapshot, in which case its
+    early blocks may be unavailable.
+    """
     try:
         if source is None or read_horizon(source) is not None:
             return source is not None
@@ -301,9 +318,12 @@ def _lacks_blocks(source: Store | None) -> bool:
 
 
 def _carry_over(promises: Promises, floor: int, ledger: Ledger, target: WritableStore) -> None:
-    """Copy the promises into the new ledger. The engine's record is copied only within its epoch, as the node itself
-    does: peers may have given the block that closes the epoch, and a view of the old members means nothing to the
-    new ones. `floor` is the damaged ledger's last height."""
+    """Copy the node's commitments into the new ledger. `floor` is the damaged ledger's last height.
+
+    As in normal operation, the consensus record is dropped if the epoch has changed. Peers may have
+    supplied the block that ends the epoch, and a view number has no meaning in the next validator
+    set.
+    """
     held, epoch = promises.rows, ledger.members.epoch
     if epoch and ledger.step_to(epoch).header.height > floor:
         held = {key: row for key, row in held.items() if key != schema.ENGINE}
@@ -318,13 +338,13 @@ def _verify_rebuilt(
     report = verify(target, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
     if report.findings:
         raise OperationalError(
-            f"what was rebuilt is damaged, too: {report.findings[0].sentence()}. This disk or memory cannot be trusted;"
-            f" nothing was changed"
+            f"the rebuilt ledger is also damaged: {report.findings[0].sentence()}. The disk or "
+            "memory is faulty. Nothing was changed"
         )
 
 
 def _result(folder: Folder, node: Node, kept: Path | None, check_vote: Verify) -> Repaired:
-    """Return the result of a repair that an earlier call had prepared and this one has finished."""
+    """Return the result of a repair that an earlier run prepared and this run completed."""
     store = folder.ledger()
     try:
         report = verify(store, node.genesis, Depth.MERKLE, check_vote=check_vote)

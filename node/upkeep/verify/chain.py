@@ -1,9 +1,9 @@
-"""Verification depths 2 and 3: checks each block, from genesis or the horizon to the last final one, against its
-parent, its certificate and its contents.
+"""Verification depths 2 and 3: checks each block against its parent, its certificate and its
+contents, from genesis or the pruning boundary to the last final block.
 
-A block may be certified through a later one: the certificate that it carries is then the later block's, and is
-checked when the walk gets there. Decided here: one fault gives one finding. The children of a damaged block are
-therefore judged by the link that the table of links has for it. Not here: execution (`replaying`).
+A block may carry the certificate of a later block, which is then checked when the scan reaches that
+block. To keep one error from producing many findings, the child of a damaged block is checked
+against the stored block hash. `replaying` re-executes the blocks.
 """
 
 from dataclasses import dataclass, field
@@ -39,7 +39,7 @@ _PROGRESS_BLOCKS = 200
 
 @dataclass(slots=True)
 class Walk:
-    """One walk over the chain. `merkle` False: only headers are checked."""
+    """Verifies the chain in a single pass. If `merkle` is False, only headers are checked."""
 
     store: Store
     genesis: Genesis
@@ -47,28 +47,28 @@ class Walk:
     findings: Findings
     merkle: bool
     link: bytes = ZERO
-    """Link of the last block that the walk has passed."""
+    """Hash of the last block visited."""
     epoch: int = 0
     """Epoch of the next block."""
     state_root: bytes = ZERO
     """State root of the last readable block."""
     horizon: Horizon | None = None
-    """The horizon at which the ledger begins. The first block, which a quorum certified, shows whether it is right."""
+    """The ledger's pruning boundary, which is verified against the certified first block."""
     blocks: int = 0
     """Number of blocks that could be read."""
     transactions: int = 0
     whole_from: int = 1
-    """From this height on blocks must have their transactions (`node.core.sharing.outlines`)."""
+    """Height from which blocks must include their transactions (`node.core.sharing.outlines`)."""
     taken: int = 0
     rejected: int = 0
     ended: int = 0
     _history: Log = field(default_factory=Log)
     _time_ms: int = 0
     _open: list[tuple[int, BlockRecord]] = field(default_factory=list)
-    """Blocks whose certificate belongs to a later block that the walk has not reached yet."""
+    """Blocks whose certificate is for a later block that has not been visited yet."""
 
     def run(self, heights: range, progress: Progress) -> None:
-        """Check the blocks of these heights, up to the last final one."""
+        """Verify the blocks in `heights`, which ends at the last final block."""
         height = heights.stop - 1
         self._begin()
         for at in heights:
@@ -76,7 +76,11 @@ class Walk:
             if at % _PROGRESS_BLOCKS == 0:
                 progress("merkle" if self.merkle else "headers", at, height)
         for at, record in self._open:
-            self._fault(at, f"its certificate is of height {record.certificate.height}, above all")
+            self._fault(
+                at,
+                f"its certificate is for height {record.certificate.height}, above the last final "
+                "block",
+            )
         progress("merkle" if self.merkle else "headers", height, height)
 
     def _begin(self) -> None:
@@ -85,14 +89,14 @@ class Walk:
         self.link = first.link
         if self._link_row(0) != self.link:
             key = schema.at_height(schema.LINK, 0)
-            self.findings.add(Depth.HEADERS, key, "is not the link that genesis gives", 0)
+            self.findings.add(Depth.HEADERS, key, "does not match the genesis block hash", 0)
         self.state_root = first.state.root
         self._history.append(tree_leaf(self.link))
         if self.horizon is not None:
             self._begin_at(self.horizon)
 
     def _begin_at(self, horizon: Horizon) -> None:
-        """Begin at the horizon. Its members are proven from genesis, epoch by epoch."""
+        """Start at the pruning boundary, after verifying each validator set change from genesis."""
         for epoch in range(1, horizon.epoch + 1):
             self._opens(epoch, None)
         self.epoch, self.link = horizon.epoch, horizon.link
@@ -101,11 +105,14 @@ class Walk:
         try:
             self._history = Log((), horizon.first, horizon.peaks)
         except InvariantError:
-            self.findings.add(Depth.HEADERS, schema.HORIZON, "its peaks are not of its height")
+            self.findings.add(
+                Depth.HEADERS, schema.HORIZON, "its history tree peaks do not match its height"
+            )
 
     def _link_row(self, height: int) -> bytes:
-        """Return the link that the table of links has for a height; zeros if it has none (depth 1 has reported
-        that)."""
+        """Return the stored block hash for `height`, or zeros if it is missing, which depth 1
+        reports.
+        """
         try:
             found = read(self.store, schema.at_height(schema.LINK, height))
         except Damaged:
@@ -115,14 +122,14 @@ class Walk:
     def _fault(self, height: int, what: str, depth: Depth = Depth.HEADERS) -> None:
         self.findings.add(depth, schema.at_height(schema.BLOCK, height), what, height)
 
-    # -- one block -----------------------------------------------------------------------------------------------------
+    # Headers and certificates
 
     def _block(self, height: int) -> None:
         named = self._link_row(height)
         try:
             record = read_block(self.store, height)
         except Damaged:
-            # Depth 1 has reported it. The blocks above are judged by the link in the table.
+            # Depth 1 has reported this block. Check the next one against the stored block hash.
             self._go_on(named)
             return
         self.blocks += 1
@@ -131,7 +138,9 @@ class Walk:
             self._fault(height, sentence)
         if link != named:
             key = schema.at_height(schema.LINK, height)
-            self.findings.add(Depth.HEADERS, key, "is not the link of the stored block", height)
+            self.findings.add(
+                Depth.HEADERS, key, "does not match the hash of the stored block", height
+            )
         self._certificates(height, link, record)
         if self.merkle:
             self._contents(height, record)
@@ -148,23 +157,24 @@ class Walk:
         header, genesis = record.header, self.genesis
         checks = (
             (header.version == VERSION, f"its version is {header.version}"),
-            (header.chain == chain_of(genesis_hash(genesis)), "it is of another network"),
-            (header.lane == genesis.lane, f"it is of lane {header.lane}"),
-            (header.epoch == self.epoch, f"it is of epoch {header.epoch}, not {self.epoch}"),
-            (header.parent_link == self.link, "its parent is not the block below it"),
-            (header.history_root == self._history.root(), "its history root is another"),
+            (header.chain == chain_of(genesis_hash(genesis)), "it belongs to another network"),
+            (header.lane == genesis.lane, f"it belongs to lane {header.lane}"),
+            (header.epoch == self.epoch, f"its epoch is {header.epoch}, expected {self.epoch}"),
+            (header.parent_link == self.link, "its parent hash does not match the previous block"),
+            (header.history_root == self._history.root(), "its history root is incorrect"),
             (header.time_ms >= self._time_ms, "its time is before its parent's"),
         )
         return [sentence for holds, sentence in checks if not holds]
 
     def _certificates(self, height: int, link: bytes, record: BlockRecord) -> None:
-        """Check all certificates for this block: its own, and those that earlier blocks carry. They may differ if
-        some blocks came from other nodes."""
+        """Verify every certificate for this block: its own and those carried by earlier blocks.
+        They can differ if some blocks came from other nodes.
+        """
         certificate = record.certificate
         if not certificate.commits:
-            self._fault(height, "its certificate is of votes to prepare")
+            self._fault(height, "its certificate contains prepare votes instead of commit votes")
         elif certificate.height < height:
-            self._fault(height, f"its certificate is of height {certificate.height}")
+            self._fault(height, f"its certificate is for the earlier height {certificate.height}")
         else:
             self._open.append((height, record))
         due = [(at, each) for at, each in self._open if each.certificate.height == height]
@@ -179,24 +189,27 @@ class Walk:
 
     def _fault_of(self, certificate: Certificate, link: bytes, record: BlockRecord) -> str | None:
         if certificate.link != link:
-            return "its certificate is of another block"
+            return "its certificate is for another block"
         if certificate.epoch != record.header.epoch:
-            return f"its certificate is of epoch {certificate.epoch}"
+            return f"its certificate is for the wrong epoch, {certificate.epoch}"
         try:
             self.epochs.check(certificate)
         except Refused as refused:
-            return f"its certificate does not hold: {refused.detail}"
+            return f"its certificate is invalid: {refused.detail}"
         return None
 
     def _closing(self, height: int, record: BlockRecord) -> None:
-        """If the block names the next members, it ends its epoch: check the row of the new epoch against it."""
+        """If the block ends its epoch, check the stored validator set of the next epoch against
+        it.
+        """
         if record.result.next_epoch != NO_CHANGE:
             self.epoch += 1
             self._opens(self.epoch, record)
 
     def _opens(self, epoch: int, closing: BlockRecord | None) -> None:
-        """Check the row of an epoch. Its step must match `closing`, the last block of the epoch before; if that
-        block is not here (None), the step's own certificate proves it."""
+        """Verify the row that starts `epoch` against `closing`, the last block of the previous
+        epoch. If that block was pruned (None), only the row's own certificate is checked.
+        """
         key = schema.at_height(schema.EPOCH, epoch)
         height = None if closing is None else closing.header.height
         try:
@@ -205,21 +218,21 @@ class Walk:
                 raise Damaged("is missing")
             step = EPOCH_STEP.decode(stored)
             if closing is not None and step != _step_of(closing, step.members):
-                raise Damaged(f"is not what block {height} says")
+                raise Damaged(f"does not match block {height}")
             self.epochs.follow(step)
         except (Damaged, Refused) as fault:
             what = fault.detail if isinstance(fault, Refused) else str(fault)
             self.findings.add(Depth.HEADERS, key, what, height)
 
-    # -- what it holds -------------------------------------------------------------------------------------------------
+    # Block contents
 
     def _contents(self, height: int, record: BlockRecord) -> None:
         outcomes = record.outcomes
         ids = self._ids(height, record)
         if root_of(ids) != record.header.tx_root:
-            self._fault(height, "its transactions do not give its root", Depth.MERKLE)
+            self._fault(height, "its transactions do not match its transaction root", Depth.MERKLE)
         if root_of([tree_leaf(each) for each in outcomes]) != record.result.receipts_root:
-            self._fault(height, "its outcomes do not give its root", Depth.MERKLE)
+            self._fault(height, "its outcomes do not match its receipts root", Depth.MERKLE)
         self.transactions += len(ids)
         for index, encoded in enumerate(outcomes):
             try:
@@ -234,12 +247,13 @@ class Walk:
                 self._ended(record, index, outcome)
 
     def _ids(self, height: int, record: BlockRecord) -> list[bytes]:
-        """Return the block's body ids. Where transactions are missing, the outcomes name them; that is allowed below
-        the snapshot from which the ledger was joined."""
+        """Return the block's body ids, using the outcomes where transactions are missing. Missing
+        transactions are allowed only below the snapshot from which the node joined.
+        """
         if is_whole(record):
             return [body_id(raw) for raw in record.bodies]
         if height >= self.whole_from:
-            self._fault(height, "transactions of it are missing", Depth.MERKLE)
+            self._fault(height, "some of its transactions are missing", Depth.MERKLE)
         try:
             outcomes = [OUTCOME.decode(encoded) for encoded in own_outcomes(record)]
             kept = [raw or None for raw in record.bodies]
@@ -247,16 +261,18 @@ class Walk:
                 raw is None and each.reason in TAKES_NO_ID
                 for raw, each in zip(kept, outcomes, strict=True)
             ):
-                self._fault(height, "a transaction that took no id is missing", Depth.MERKLE)
+                self._fault(height, "a transaction that used no id is missing", Depth.MERKLE)
             return [
                 each.body_id if raw is None else body_id(raw)
                 for raw, each in zip(kept, outcomes, strict=True)
             ]
         except (Refused, ValueError):
-            return []  # the checks of the root and of the outcomes report it
+            return []  # reported by the root and outcome checks
 
     def _consumed(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
-        """Check the row that marks this transaction as consumed, in which readers look up its place."""
+        """Verify the index row that marks this transaction as processed and records its
+        position.
+        """
         height, time_ms = record.header.height, record.header.time_ms
         takes_id = outcome.reason not in TAKES_NO_ID
         if takes_id:
@@ -268,21 +284,25 @@ class Walk:
         except Damaged as damaged:
             return self.findings.add(Depth.MERKLE, key, str(damaged), height)
         if found is None:
-            return self.findings.add(Depth.MERKLE, key, f"transaction {index} has no row", height)
+            return self.findings.add(
+                Depth.MERKLE, key, f"transaction {index} has no index row", height
+            )
         at = schema.place_in(found, len(digest)) if len(found) == len(digest) + 20 else (0, 0, 0)
         free_ms = time_ms + id_reserved_ms(self.genesis.parameters)
         if takes_id and at[0] > height and at[2] > free_ms:
-            return None  # a later block has taken the id again: the row is checked there
+            return None  # a later block reused the id, and the row is checked there
         self.taken += takes_id
         self.rejected += not takes_id
         if (found[: len(digest)], at[:2]) != (digest, (height, index)) or (
             takes_id and at[2] != time_ms
         ):
-            self.findings.add(Depth.MERKLE, key, f"is not the place of transaction {index}", height)
+            self.findings.add(
+                Depth.MERKLE, key, f"does not match the position of transaction {index}", height
+            )
         return None
 
     def _ended(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
-        """Check the row that says where a payment ended that had waited."""
+        """Verify the index row that records where a held payment was resolved."""
         height, key = record.header.height, schema.ENDED + outcome.digest
         self.ended += 1
         try:
@@ -290,7 +310,9 @@ class Walk:
         except Damaged as damaged:
             return self.findings.add(Depth.MERKLE, key, str(damaged), height)
         if found != schema.place(height, index, record.header.time_ms):
-            self.findings.add(Depth.MERKLE, key, f"is not the place of outcome {index}", height)
+            self.findings.add(
+                Depth.MERKLE, key, f"does not match the position of outcome {index}", height
+            )
         return None
 
 
@@ -299,8 +321,9 @@ def _step_of(closing: BlockRecord, members: EpochMembers) -> EpochStep:
 
 
 def check_state(store: Store, height: int, certified: bytes, findings: Findings) -> bytes:
-    """Return the root of the stored accounts and records, and report it if it is not the last certified one (at
-    height 0: that of genesis)."""
+    """Compute and return the root of the stored accounts and records. Add a finding if it differs
+    from the last certified state root, or from the genesis root at height 0.
+    """
 
     def looked_at(account: bytes, stored: bytes) -> AccountRow:
         row = account_row(stored)
@@ -315,14 +338,14 @@ def check_state(store: Store, height: int, certified: bytes, findings: Findings)
         state.load(leaves_in(store, looked_at))
     except (Damaged, OperationalError, InvariantError) as error:
         findings.add(
-            Depth.MERKLE, b"", f"the state cannot be read whole: {error}", table="accounts"
+            Depth.MERKLE, b"", f"cannot read the complete state: {error}", table="accounts"
         )
         return ZERO
     if state.root != certified:
         what = (
-            "the stored accounts and records do not give the certified state root"
+            "the stored accounts and records do not match the certified state root"
             if height
-            else "the stored accounts and records are not those of genesis"
+            else "the stored accounts and records do not match the genesis state"
         )
         findings.add(Depth.MERKLE, b"", what, height, table="accounts")
     return state.root

@@ -1,10 +1,11 @@
-"""`tallystick ledger compare`: finds where two ledgers part, down to the block, the transaction and the key, with the
-evidence of both.
+"""`tallystick ledger compare`: finds the block, transaction and key at which two ledgers diverge,
+and collects evidence from both.
 
-Each link depends on all before it, so ledgers that part once stay apart, and a binary search finds the first such
-height. Two different headers there mean that the same height was ordered twice. One header with two results means
-that the same order was executed differently; this release then executes the block itself, and says which side it
-agrees with. Decided here: what the evidence bundle holds. Not here: who is right.
+Each block hash depends on all earlier blocks, so a binary search finds the first divergent height.
+Different headers there mean that two blocks were ordered at the same height. The same header with
+different results means that execution differed; this release then executes the block itself and
+reports which side it matches. The comparison produces an evidence bundle but does not decide which
+side is correct.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,15 +35,17 @@ from tallystick.node.upkeep.verify.findings import TABLES, Findings, Progress, s
 from tallystick.node.upkeep.verify.replaying import DERIVED, Replay, differing
 
 STATE_TABLES = (schema.ACCOUNT, schema.RECORD)
-"""Tables that are equal in two ledgers of one height even if they have pruned different blocks."""
+"""Tables that must be equal in two ledgers at the same height, regardless of pruning."""
 
 KEYS_MAX = 100
-"""How many differing keys a bundle lists; the first one is what matters."""
+"""Maximum number of differing keys in an evidence bundle. The first is the most useful."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """One block as one side shows it. `bodies` and `outcomes` are None if that side does not show them."""
+    """A block as reported by one of the compared ledgers. `bodies` and `outcomes` are None if
+    unavailable.
+    """
 
     header: Header
     result: Result
@@ -53,7 +56,9 @@ class Seen:
 
 
 class Side(Protocol):
-    """One of the two ledgers. Its methods raise `OperationalError` if it cannot be read."""
+    """One of the two ledgers being compared. Its methods raise `OperationalError` on read
+    errors.
+    """
 
     @property
     def name(self) -> str: ...
@@ -61,22 +66,24 @@ class Side(Protocol):
     def height(self) -> int: ...
     @property
     def first(self) -> int:
-        """Height of the first block that it has."""
+        """Height of the first available block."""
         ...
 
     @property
     def store(self) -> Store | None:
-        """All rows, if the whole ledger can be read; None if only its blocks can."""
+        """The ledger's store, or None if only its blocks are accessible."""
         ...
 
     def link(self, height: int) -> bytes:
-        """Return the link of a height, from the one below the first block on."""
+        """Return the block hash at `height`, which must be at least `first - 1`."""
         ...
 
     def block(self, height: int) -> Seen: ...
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Return the outcomes of these transactions if `block` does not show them; None if they are not to be had."""
+        """Look up the outcomes of transactions when `block` omits them. Return None if they are
+        unavailable.
+        """
         ...
 
 
@@ -99,9 +106,11 @@ class StoredSide:
         try:
             found = read(self.store, schema.at_height(schema.LINK, height))
         except Damaged as damaged:
-            raise OperationalError(f"{self.name}: the link of height {height}: {damaged}") from None
+            raise OperationalError(
+                f"{self.name}: cannot read the block hash for height {height}: {damaged}"
+            ) from None
         if found is None:
-            raise OperationalError(f"{self.name}: the link of height {height} is missing")
+            raise OperationalError(f"{self.name}: the block hash for height {height} is missing")
         return found
 
     def block(self, height: int) -> Seen:
@@ -114,28 +123,31 @@ class StoredSide:
         return Seen(record.header, record.result, record.certificate, ids, bodies, record.outcomes)
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Return None: `block` shows the outcomes."""
+        """Return None, because `block` already includes the outcomes."""
         return None
 
 
 @dataclass(slots=True)
 class Difference:
-    """The result of a comparison; `kind` says how the two ledgers differ."""
+    """The result of comparing two ledgers. `kind` gives the type of difference."""
 
     kind: str
-    """"same", "genesis", "order" (different headers), "result" (same order, different results), or "rows" (same
-    chain, different rows)."""
+    """One of "same", "genesis", "order" (different headers), "result" (same order, different
+    results) or "rows" (same chain, different rows).
+    """
     height: int
-    """The first differing block, or the last common one where the chains do not part."""
+    """The first differing block, or the last common block if the chains do not diverge."""
     sentence: str
     fields: tuple[str, ...] = ()
     """Names of the fields of the header or result that differ."""
     transaction: int | None = None
     """Index of the first transaction that differs."""
     keys: list[tuple[bytes, bytes | None, bytes | None]] = field(default_factory=list)
-    """(database key, value in A, value in B) for each differing key, the first one first."""
+    """(database key, value in A, value in B) for each differing key, in key order."""
     agrees: str = ""
-    """The side ("A" or "B") whose result this release's own execution gives; empty if neither, or not known."""
+    """The side ("A" or "B") that matches this release's own execution. Empty if neither matches or
+    the block could not be executed.
+    """
     evidence: dict[str, object] = field(default_factory=dict)
 
     @property
@@ -143,7 +155,7 @@ class Difference:
         return self.kind != "same"
 
     def document(self) -> dict[str, object]:
-        """Return the evidence bundle, for JSON."""
+        """Return the evidence bundle as a JSON-serializable dict."""
         keys = [
             {"table": TABLES.get(key[:1], "unknown"), "key": key.hex(), "a": _hex(a), "b": _hex(b)}
             for key, a, b in self.keys
@@ -168,14 +180,20 @@ def compare(
     progress: Progress = silent,
     scratch: Callable[[], WritableStore] = MemoryStore,
 ) -> Difference:
-    """Return where A and B part. Neither is changed; `scratch` opens an empty database for our own execution."""
+    """Find where ledgers `a` and `b` diverge, without modifying either. `scratch` opens an empty
+    database for re-execution.
+    """
     common, low = min(a.height, b.height), max(a.first, b.first) - 1
     if common < low:
-        raise OperationalError(f"{a.name} and {b.name} have no block in common any more")
+        raise OperationalError(f"{a.name} and {b.name} have no block in common to compare")
     if a.link(low) != b.link(low):
         if not low:
-            return Difference("genesis", 0, "the two are of different networks")
-        return Difference("order", low, f"they part at block {low} or below, which not both have")
+            return Difference("genesis", 0, "the ledgers belong to different networks")
+        return Difference(
+            "order",
+            low,
+            f"the ledgers diverge at or below block {low}, and at least one has pruned those blocks",
+        )
     if a.link(common) == b.link(common):
         return _same_chain(a, b, common)
     high = common  # equal at low, different at high
@@ -194,7 +212,10 @@ def _same_chain(a: Side, b: Side, common: int) -> Difference:
     if a.store is not None and b.store is not None and a.height == b.height:
         keys = _differing(a.store, b.store, DERIVED if a.first == b.first == 1 else STATE_TABLES)
         if keys:
-            what = f"one chain of {common} blocks, and rows that differ: {_named(keys[0][0])} is the first"
+            what = (
+                f"the same chain of {common} blocks, but the stored rows differ, starting at "
+                f"{_named(keys[0][0])}"
+            )
             return Difference("rows", common, what, keys=keys)
     return Difference("same", common, f"the same chain up to block {common}{longer}")
 
@@ -242,8 +263,9 @@ def _difference_at(
 
 
 def _with_outcomes(side: Side, shown: Seen, other: Seen) -> Seen:
-    """Return the block with its outcomes. If this side does not show them, it is asked for them by the transactions
-    that the other side shows."""
+    """Return the block with its outcomes, looking them up by the other side's transactions if this
+    side omits them.
+    """
     if shown.outcomes is not None or other.bodies is None or shown.body_ids != other.body_ids:
         return shown
     return replace(shown, outcomes=side.outcomes(other.bodies))
@@ -259,7 +281,9 @@ def _executed_here(
     progress: Progress,
     scratch: Callable[[], WritableStore],
 ) -> Layer | None:
-    """Return the block as this release executes it; None if neither side has all blocks up to it."""
+    """Re-execute the block with this release. Return None if neither side has all blocks up to
+    it.
+    """
     source = next((each for each in (a.store, b.store) if each and whole_from(each) == 1), None)
     bodies = one.bodies if one.bodies is not None else other.bodies
     if source is None or bodies is None:
@@ -280,7 +304,9 @@ def _executed_here(
 
 
 def _judge(found: Difference, ours: Layer, a: Side, b: Side, one: Seen, other: Seen) -> None:
-    """Add what our own execution shows: which side agrees with it, and which keys the two sides wrote differently."""
+    """Record which side matches the local re-execution, and which keys the two sides wrote
+    differently.
+    """
     found.agrees = "A" if ours.result == one.result else "B" if ours.result == other.result else ""
     if found.transaction is None:
         mine = tuple(ours.changes.outcomes)
@@ -297,26 +323,27 @@ def _judge(found: Difference, ours: Layer, a: Side, b: Side, one: Seen, other: S
 
 
 def _row_at(side: Side, key: bytes, height: int) -> bytes | None:
-    """Return the row as the block at `height` left it; None if the side has gone on since, or its rows cannot be
-    read."""
+    """Return a row as of `height`, or None if this side is at another height or its rows are
+    inaccessible.
+    """
     return side.store.get(key) if side.store is not None and side.height == height else None
 
 
 def _sentence(found: Difference) -> str:
-    parts = [f"block {found.height}: one order, and two results ({', '.join(found.fields)})"]
+    parts = [f"block {found.height}: same order, different results ({', '.join(found.fields)})"]
     if found.transaction is not None:
-        parts.append(f"transaction {found.transaction} is the first that came out differently")
+        parts.append(f"transaction {found.transaction} is the first with a different outcome")
     if found.keys:
         parts.append(f"{_named(found.keys[0][0])} is the first key that differs")
     parts.append(
         f"this release's own execution agrees with {found.agrees}"
         if found.agrees
-        else "this release's own execution agrees with neither, or could not be made"
+        else "this release's own execution agrees with neither side or was not possible"
     )
     return "; ".join(parts)
 
 
-# -- small things ------------------------------------------------------------------------------------------------------
+# Helpers
 
 
 def _fields(one: Struct, other: Struct) -> list[str]:
@@ -324,8 +351,9 @@ def _fields(one: Struct, other: Struct) -> list[str]:
 
 
 def _first(one: Sequence[bytes] | None, other: Sequence[bytes] | None) -> int | None:
-    """Return the first index at which two lists differ, also if one ends there; None if they are equal or one is
-    missing."""
+    """Return the first index at which two lists differ or one ends early. Return None if they are
+    equal or either is None.
+    """
     if one is None or other is None:
         return None
     for index, (left, right) in enumerate(zip(one, other, strict=False)):
@@ -335,7 +363,9 @@ def _first(one: Sequence[bytes] | None, other: Sequence[bytes] | None) -> int | 
 
 
 def _signed_both(one: Certificate | None, other: Certificate | None) -> list[int]:
-    """Return the members that signed both certificates: if both are genuine, these members voted for two blocks."""
+    """Return the validators that signed both certificates. If both certificates are valid, these
+    validators equivocated.
+    """
     if one is None or other is None:
         return []
     return sorted({vote.signer for vote in one.votes} & {vote.signer for vote in other.votes})

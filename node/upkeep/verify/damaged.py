@@ -1,7 +1,7 @@
-"""Reads a ledger that may be damaged: returns what a row holds, or raises `Damaged`.
+"""Read helpers for a possibly damaged ledger, which return a row's contents or raise `Damaged`.
 
-Decided here: where such a ledger ends, though some of its rows cannot be read. Not here: whether every row is valid (`rows`), and
-whether rows agree with each other (`chain`).
+This module also finds the last block of a ledger with unreadable rows. `rows` validates each row,
+and `chain` checks rows against each other.
 """
 
 from typing import Final
@@ -18,50 +18,53 @@ from tallystick.node.core.ports import Store
 _encode = msgspec.msgpack.Encoder().encode
 
 Fault = str | None
-"""What is wrong with a row; None if nothing is."""
+"""A description of what is wrong with a row, or None if it is valid."""
 
 
 class Damaged(Exception):
-    """Raised for a row that is damaged; the message says how."""
+    """Raised when a ledger row is damaged. The message describes the damage."""
 
 
 UNREAD_MAX: Final = 1_000
-"""How many heights in succession a damaged disk may hide: one failed checksum costs 4 KiB of rows, about a hundred
-links."""
+"""Maximum consecutive unreadable heights to skip. One failed checksum hides 4 KiB of rows, about
+100 block hashes.
+"""
 
 
 def block_record(value: bytes) -> BlockRecord:
-    """Return a block's record from its row's value, or raise `Damaged`."""
+    """Decode a stored block record. Raises `Damaged` if it is malformed or not canonical."""
     try:
         record = BLOCK_RECORD.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"does not decode: {error}") from None
+        raise Damaged(f"cannot be decoded: {error}") from None
     if _encode(record) != value:
-        raise Damaged("is not in its one encoding")
+        raise Damaged("is not canonically encoded")
     return record
 
 
 def read_block(store: Store, height: int) -> BlockRecord:
-    """Return the block at `height`. Raises `Damaged` if its row is missing or not valid by itself."""
+    """Return the block at `height`. Raises `Damaged` if its row is missing or malformed."""
     value = read(store, schema.at_height(schema.BLOCK, height))
     if value is None:
         raise Damaged("is missing")
     record = block_record(value)
     if record.header.height != height:
-        raise Damaged(f"holds block {record.header.height}")
+        raise Damaged(f"contains block {record.header.height} instead")
     return record
 
 
 def account_row(value: bytes) -> AccountRow:
-    """Return an account's row from its value, or raise `Damaged`."""
+    """Decode a stored account row. Raises `Damaged` if it is malformed."""
     try:
         return decode_row(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"does not decode: {error}") from None
+        raise Damaged(f"cannot be decoded: {error}") from None
 
 
 def read(store: Store, key: bytes) -> bytes | None:
-    """Return one value, or None. Raises `Damaged` if the disk's own checksum fails."""
+    """Return the value for `key`, or None if it is absent. Raises `Damaged` if the storage checksum
+    fails.
+    """
     try:
         return store.get(key)
     except OperationalError as error:
@@ -69,7 +72,9 @@ def read(store: Store, key: bytes) -> bytes | None:
 
 
 def final_of(value: bytes | None) -> tuple[int, bytes]:
-    """Return (height, link) from the value of the last final block's row, or raise `Damaged`."""
+    """Decode the last-final-block row into (height, block hash). Raises `Damaged` if it is missing
+    or malformed.
+    """
     if value is None:
         raise Damaged("is missing")
     if len(value) != 40:
@@ -78,27 +83,29 @@ def final_of(value: bytes | None) -> tuple[int, bytes]:
 
 
 def read_horizon(store: Store) -> Horizon | None:
-    """Return the ledger's horizon; None if it begins with block 1. Raises `Damaged` if the row is."""
+    """Return the ledger's pruning boundary, or None if it starts at block 1. Raises `Damaged` if
+    the row is damaged.
+    """
     try:
         return horizon_of(store)
     except OperationalError as error:
         raise Damaged(str(error)) from None
     except Refused as refused:
-        raise Damaged(f"does not decode: {refused.detail}") from None
+        raise Damaged(f"cannot be decoded: {refused.detail}") from None
 
 
 def last_final(store: Store, first: int = 1) -> tuple[int, bytes, Fault]:
-    """Return height and link of the last final block, and what is wrong with the row that names it. `first` is the
-    lowest block that is here.
+    """Return the height and hash of the last final block, and any error in the row that records
+    them. `first` is the lowest stored block.
 
-    A row whose height has no link is not believed: after one flipped bit it may name block 2**60. The last final
-    block is then found by following links and blocks up to the first gap.
+    A recorded height with no stored block hash is not trusted, because one flipped bit could turn
+    it into 2**60. The last final block is then found by scanning up to the first gap.
     """
     try:
         height, link = final_of(read(store, schema.FINAL))
         if _has(store, schema.at_height(schema.LINK, height)):
             return height, link, None
-        fault = f"speaks of block {height}, which has no link"
+        fault = f"refers to block {height}, which has no stored block hash"
     except Damaged as damaged:
         fault = str(damaged)
     height = highest(store, first - 1)
@@ -109,7 +116,9 @@ def last_final(store: Store, first: int = 1) -> tuple[int, bytes, Fault]:
 
 
 def lowest(store: Store) -> int:
-    """Return the height of the first stored block, for callers that cannot read the horizon."""
+    """Return the height of the first stored block, for use when the pruning boundary is
+    unreadable.
+    """
     try:
         return next((schema.height_in(key) for key, _ in store.scan(schema.BLOCK)), 1)
     except OperationalError:
@@ -117,10 +126,10 @@ def lowest(store: Store) -> int:
 
 
 def highest(store: Store, height: int) -> int:
-    """Return the last height above `height` that links or blocks reach without a gap; a damaged row does not count as a
-    gap.
+    """Return the last height of the contiguous run of blocks above `height`. A damaged row does not
+    count as a gap.
 
-    Where nothing can be read any more, the last height with a readable row is returned.
+    After `UNREAD_MAX` unreadable heights in a row, returns the last readable one.
     """
     last_read, at = height, height
     while (stands := _stands(store, at + 1)) is not False:
@@ -133,10 +142,10 @@ def highest(store: Store, height: int) -> int:
 
 
 def _stands(store: Store, height: int) -> bool | None:
-    """Return whether there was a block at this height. Its link and its record are written together, so one of them is
-    enough.
+    """Return whether a block exists at `height`, or None if that cannot be determined.
 
-    A failed checksum may hide a row or none at all. So if neither row can be read, None is returned: nobody knows.
+    The block hash and the record are written together, so either is sufficient. If both are
+    unreadable, the failed checksum may or may not hide a row.
     """
     unread = 0
     for table in (schema.LINK, schema.BLOCK):
@@ -149,7 +158,7 @@ def _stands(store: Store, height: int) -> bool | None:
 
 
 def _has(store: Store, key: bytes) -> bool:
-    """Return whether there is a row, even one that the disk can no longer read."""
+    """Return whether a row exists, counting an unreadable row as present."""
     try:
         return read(store, key) is not None
     except Damaged:

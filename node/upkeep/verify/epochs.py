@@ -1,7 +1,7 @@
-"""Knows the members of each epoch, so that old certificates can be checked: genesis names those of epoch 0, the last
-block of an epoch those of the next.
+"""Tracks the validator set of each epoch, so that old quorum certificates can be verified.
 
-Decided here: how the members of later epochs are proven, and that a certificate of an unknown epoch is refused.
+Genesis defines the set for epoch 0, and the last block of each epoch commits to the next set. A
+certificate from an unknown epoch is rejected.
 """
 
 from tallystick.network.proofs.certificates import Certificate, Verify, check_certificate
@@ -16,7 +16,7 @@ from tallystick.network.wire.reasons import RejectReason
 
 
 class Epochs:
-    """The member sets of one network, as far as they have been proven."""
+    """The verified validator sets of a network, by epoch."""
 
     def __init__(self, genesis: Genesis, verify: Verify) -> None:
         self._genesis = genesis
@@ -25,15 +25,20 @@ class Epochs:
         self._sets = {Epoch(0): MemberSet.from_genesis(genesis)}
 
     def learn(self, members: EpochMembers, next_epoch: bytes) -> None:
-        """Add the member set that a certified block's `next_epoch` names. Raises `Refused` if the digest does not
-        match."""
+        """Add the validator set that a certified block's `next_epoch` commits to. Raises `Refused`
+        if the digest does not match.
+        """
         if members_digest(members) != next_epoch:
-            raise Refused(RejectReason.BAD_CERTIFICATE, "the block names other members")
+            raise Refused(
+                RejectReason.BAD_CERTIFICATE,
+                "the validator set does not match the digest in the block",
+            )
         self._sets[Epoch(members.epoch)] = MemberSet.of(members, self._genesis.engine)
 
     def follow(self, step: EpochStep) -> None:
-        """Add the members of the next epoch from its step. Raises `Refused` unless the members of the epoch before,
-        which must be known, certified it."""
+        """Verify an epoch change and add the new validator set. Raises `Refused` unless the
+        previous epoch's validators are known and certified the change.
+        """
         header, certificate = step.header, step.certificate
         if (
             (certificate.height, certificate.link) != (header.height, link_of(header, step.result))
@@ -43,7 +48,7 @@ class Epochs:
         ):
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,
-                f"the step to epoch {step.members.epoch} is not certified",
+                f"the change to epoch {step.members.epoch} is not certified",
             )
         self.check(certificate)
         self.learn(step.members, step.result.next_epoch)
@@ -52,12 +57,14 @@ class Epochs:
         return self._sets.get(epoch)
 
     def check(self, certificate: Certificate) -> None:
-        """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of its epoch's members signed the certificate."""
+        """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed the
+        certificate.
+        """
         members = self.at(certificate.epoch)
         if members is None:
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,
-                f"the members of epoch {certificate.epoch} are not known here",
+                f"the validator set of epoch {certificate.epoch} is unknown",
             )
         check_certificate(
             certificate,

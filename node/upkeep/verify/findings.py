@@ -1,7 +1,6 @@
-"""Collects what a verification finds: one sentence for each damaged record, and the progress so far.
+"""Result types for ledger verification: depths, findings, progress callbacks and exit codes.
 
-Decided here: the depths and their order, how a record is named, which result gives which exit code. Not here: the
-checks.
+The checks themselves are in the other modules of this package.
 """
 
 from collections.abc import Callable
@@ -12,14 +11,17 @@ from typing import Final
 from tallystick.node.core.ledger import schema
 
 FINDINGS_MAX: Final = 1_000
-"""How many findings are kept, about 300 bytes each: a ruined disk has millions, and the first ones say enough."""
+"""Maximum number of findings kept, at about 300 bytes each. A badly damaged disk can produce
+millions, and the first ones are sufficient.
+"""
 
 EXIT_SOUND: Final = 0
 EXIT_DAMAGED: Final = 3
-"""A stored record is damaged or missing: `tallystick ledger repair` repairs it."""
+"""Exit code for a damaged or missing record. Fix it with `tallystick ledger repair`."""
 EXIT_DIVERGED: Final = 4
-"""The blocks are certified, and this release computes something else. That is not the disk's fault; use `tallystick
-ledger compare`."""
+"""Exit code when re-executing certified blocks gives a different result. This is not disk damage;
+investigate with `tallystick ledger compare`.
+"""
 
 TABLES: Final = {
     schema.FINAL[:1]: "meta",
@@ -37,35 +39,38 @@ TABLES: Final = {
     schema.EVIDENCE: "evidence",
     schema.CHECKPOINT: "checkpoints",
 }
-"""For the first byte of a key, the table's name in reports."""
+"""Table names for reports, by key prefix."""
 
 
 class Depth(IntEnum):
-    """How much is checked; each depth includes those before it."""
+    """How thoroughly a ledger is verified. Each depth includes all lower ones."""
 
     RECORDS = 1
-    """Every stored row decodes, keys have the right form, no height is missing."""
+    """Checks that every row decodes, keys are well-formed and no height is missing."""
     HEADERS = 2
-    """Also: headers, links, history roots and certificates, from genesis to the last final block."""
+    """Also checks headers, block hashes, history roots and certificates, from genesis to the last
+    final block.
+    """
     MERKLE = 3
-    """Also: transactions and outcomes against their roots, the rows of taken ids and rejected transactions, windows,
-    and the state against its certified root."""
+    """Also checks transactions, outcomes and state against their certified roots, as well as used
+    ids, rejected transactions and expiry windows.
+    """
     EXECUTE = 4
-    """Also: every block is executed again from genesis, and must give the same result at every height."""
+    """Also re-executes every block from genesis and compares the result at each height."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One record that is not as it must be."""
+    """A problem that verification found in a stored record."""
 
     depth: Depth
     table: str
     key: bytes
-    """The whole database key; empty if the finding concerns the whole table."""
+    """The full database key, or empty if the finding applies to the whole table."""
     height: int | None
     what: str
     diverged: bool = False
-    """True if this is a certified block whose execution gives another result here."""
+    """True if re-executing this certified block gives a different result."""
 
     def sentence(self) -> str:
         where = f" {self.key.hex()}" if self.key else ""
@@ -73,7 +78,7 @@ class Finding:
         return f"{self.table}{where}{at}: {self.what}"
 
     def document(self) -> dict[str, object]:
-        """Return the finding for JSON."""
+        """Return the finding as a JSON-serializable dict."""
         return {
             "level": self.depth.name.lower(),
             "table": self.table,
@@ -84,11 +89,11 @@ class Finding:
 
 
 Progress = Callable[[str, int, int], None]
-"""Called with (what is being checked, how many are done, how many there are: 0 if unknown)."""
+"""Progress callback that receives (stage, items done, total items or 0 if unknown)."""
 
 
 def silent(what: str, done: int, total: int) -> None:
-    """Report no progress."""
+    """Ignore a progress update. This is the default progress callback."""
 
 
 @dataclass(slots=True)
@@ -108,7 +113,9 @@ class Findings:
         table: str = "",
         diverged: bool = False,
     ) -> None:
-        """Add a finding. `key` is the whole database key; its first byte gives the table unless `table` does."""
+        """Add a finding for the database key `key`. The table name is derived from the key prefix
+        unless `table` is given.
+        """
         if len(self.found) >= FINDINGS_MAX:
             self.left_out += 1
             return
@@ -129,13 +136,14 @@ class Report:
     state_root: bytes
     rows: int
     blocks: int
-    """Number of blocks read; 0 at depth records."""
+    """Number of blocks read, which is 0 at depth `RECORDS`."""
     transactions: int
     findings: tuple[Finding, ...]
     left_out: int
     whole_from: int = 1
-    """From this height on blocks have their transactions; above 1 in a ledger that was pruned, or joined from a
-    snapshot."""
+    """Height from which blocks include their transactions. Greater than 1 if the ledger was pruned
+    or joined from a snapshot.
+    """
 
     @property
     def exit_code(self) -> int:

@@ -1,9 +1,8 @@
-"""Verification depth 4: executes every certified block again from genesis, into a temporary ledger beside the stored
-one.
+"""Verification depth 4: re-executes every certified block from genesis into a temporary ledger.
 
-The result must be the certified link at every height, and in the end every stored row. If a whole and certified
-block gives something else here, that is a divergence and not damage by a disk. Not here: whether certificates are
-right (`chain`).
+Execution must reproduce the certified block hash at every height and, at the end, every stored row.
+A different result for an intact, certified block is a divergence and not disk damage. `chain`
+verifies the certificates.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,7 +24,9 @@ from tallystick.node.upkeep.verify.damaged import Damaged, read_block
 from tallystick.node.upkeep.verify.findings import Depth, Findings, Progress
 
 BLOCKS_PER_WRITE = 64
-"""Blocks between two writes to the temporary ledger: a few thousand rows in memory."""
+"""Blocks executed between writes to the temporary ledger, which keeps a few thousand rows in
+memory.
+"""
 
 DERIVED = (
     schema.ACCOUNT,
@@ -37,12 +38,12 @@ DERIVED = (
     schema.LINK,
     schema.EPOCH,
 )
-"""Tables that a new execution reproduces byte for byte."""
+"""Tables that re-execution reproduces byte for byte."""
 
 
 @dataclass(slots=True)
 class Replay:
-    """Executes the blocks of `source` again; `scratch` is an empty database that gets every row."""
+    """Re-executes the blocks of `source` into `scratch`, an empty database."""
 
     source: Store
     genesis: Genesis
@@ -57,7 +58,7 @@ class Replay:
             try:
                 record = read_block(self.source, at)
             except Damaged:
-                self._fault(at, "nothing from here on can be executed", diverged=False)
+                self._fault(at, "execution cannot continue past this block", diverged=False)
                 break
             bodies = [check(raw) for raw in record.bodies]
             layer = self._executed(ledger, record, bodies)
@@ -82,19 +83,19 @@ class Replay:
                 return None
             good.append(body)
         if header.parent_link != ledger.link:
-            self._fault(header.height, "does not stand on the block below", diverged=False)
+            self._fault(header.height, "does not extend the previous block", diverged=False)
             return None
         if record.certificate.epoch != ledger.members.epoch:
-            self._fault(header.height, "its certificate is of another epoch", diverged=False)
+            self._fault(header.height, "its certificate is for another epoch", diverged=False)
             return None
         try:
             fault = ledger.block_fault(ledger.link, header.time_ms, good)
             if fault is not None:
-                self._fault(header.height, f"may not be a block: {fault.code}", diverged=True)
+                self._fault(header.height, f"is not a valid block: {fault.code}", diverged=True)
                 return None
             layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
         except (InvariantError, Refused) as error:
-            self._fault(header.height, f"does not execute: {error}", diverged=True)
+            self._fault(header.height, f"failed to execute: {error}", diverged=True)
             return None
         if layer.header == header and layer.result == record.result:
             return layer
@@ -107,43 +108,46 @@ class Replay:
 
 
 def difference(layer: Layer, record: BlockRecord) -> str:
-    """Return a sentence that says, as exactly as possible, where our execution differs from the stored block."""
+    """Describe, as precisely as possible, how the re-executed block differs from the stored one."""
     ours = layer.header
     for name in ("version", "chain", "lane", "epoch", "height", "history_root", "tx_root"):
         if getattr(ours, name) != getattr(record.header, name):
-            return f"its header's {name} is not what its contents give"
+            return f"its header's {name} does not match its contents"
     for index, (mine, stored) in enumerate(
         zip(layer.changes.outcomes, record.outcomes, strict=False)
     ):
         if mine != stored:
             outcome = OUTCOME.decode(mine)
-            return f"our execution differs from transaction {index} on ({outcome.digest.hex()})"
+            return f"re-execution differs from transaction {index} on ({outcome.digest.hex()})"
     if layer.result.state_root != record.result.state_root:
         return (
-            f"our execution gives the state root {layer.result.state_root.hex()},"
-            f" the certified one is {record.result.state_root.hex()}"
+            f"re-execution gives the state root {layer.result.state_root.hex()}, but the "
+            f"certified one is {record.result.state_root.hex()}"
         )
-    return "our execution gives another result"
+    return "re-execution gives a different result"
 
 
 def compare_rows(stored: Store, made: Store, findings: Findings) -> None:
-    """Report every derived row that differs from the one that execution made, is missing, or should not exist."""
+    """Report every derived row that is missing, unexpected or different from the result of
+    re-execution.
+    """
     for table in DERIVED:
         for key, was, is_ in differing(stored, made, table):
             if was is None:
                 what = "is missing"
             elif is_ is None:
-                what = "stands there and execution makes no such row"
+                what = "is stored, but re-execution produces no such row"
             else:
-                what = "is not the row that execution makes"
+                what = "differs from the row that re-execution produces"
             findings.add(Depth.EXECUTE, key, what)
 
 
 def differing(
     one: Store, other: Store, table: bytes
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
-    """Yield (key, value in one, value in other) for every difference, in no order. Rows that a disk cannot read are
-    left out; depth 1 reports them."""
+    """Yield (key, value in `one`, value in `other`) for every differing row, in arbitrary order.
+    Unreadable rows are skipped, because depth 1 reports them.
+    """
     for key, value in _whole(one, table):
         if (beside := _value(other, key)) != value:
             yield key, value, beside

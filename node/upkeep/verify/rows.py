@@ -1,8 +1,8 @@
-"""Verification depth 1: checks every row of the database by itself. Keys have their table's form, values decode and
-encode to the same bytes, and no height is missing.
+"""Verification depth 1: validates each database row on its own.
 
-LevelDB's checksums are on for every read. A block of its file that fails them hides all rows in it, so the finding
-names the last row before it. Not here: whether rows agree with each other (`chain`).
+Keys must be well-formed, values must be canonically encoded, and no height may be missing. Every
+read verifies LevelDB's checksums. A failed checksum hides all rows in that file block, so the
+finding identifies the last readable row before it. `chain` checks rows against each other.
 """
 
 from collections.abc import Callable, Iterator
@@ -44,7 +44,7 @@ from tallystick.node.upkeep.verify.damaged import Damaged, Fault, block_record, 
 from tallystick.node.upkeep.verify.findings import Depth, Findings, Progress
 
 _PROGRESS_ROWS = 20_000
-"""Rows between two reports of progress: about a tenth of a second."""
+"""Rows between progress reports, about 0.1 s of work."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _BODIES = msgspec.msgpack.Decoder(list[bytes])
@@ -54,7 +54,7 @@ _RECORD_CODECS = (
 )
 
 
-# -- one row -----------------------------------------------------------------------------------------------------------
+# Single rows
 
 
 def _meta(key: bytes, value: bytes, engine: EngineName) -> Fault:
@@ -68,22 +68,22 @@ def _meta(key: bytes, value: bytes, engine: EngineName) -> Fault:
         case schema.CHECKPOINT_SAID:
             SHARE.decode(value)
         case schema.CHECKPOINT_NEWEST | schema.WHOLE_FROM:
-            return None if len(value) == 8 else "is no height"
+            return None if len(value) == 8 else "is not a valid height"
         case schema.HORIZON:
             HORIZON.decode(value)
         case schema.WINDOWS_FROM:
-            return None if len(value) == 16 else "names no row of a window"
+            return None if len(value) == 16 else "is not a valid expiry window position"
         case _:
-            return "this release knows no such row"
+            return "is not a row type known to this release"
     return None
 
 
 def _account(key: bytes, value: bytes, engine: EngineName) -> Fault:
     row = decode_row(value)
     if len(key) != 21 or len(row.seed) != 16 or row.height < 0 or _encode(row) != value:
-        return "has not the form of an account's row"
+        return "is not a well-formed account row"
     if Account.decode(row.value, row.seed).encode() != row.value:
-        return "is not in its one encoding"
+        return "is not canonically encoded"
     return None
 
 
@@ -104,63 +104,67 @@ def _record(key: bytes, value: bytes, engine: EngineName) -> Fault:
 
 
 def _taken(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    return (
-        None if (len(key), len(value)) == (53, 52) else "has another length than its table's rows"
-    )
+    return None if (len(key), len(value)) == (53, 52) else "has the wrong length for its table"
 
 
 def _place(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    return (
-        None if (len(key), len(value)) == (33, 20) else "has another length than its table's rows"
-    )
+    return None if (len(key), len(value)) == (33, 20) else "has the wrong length for its table"
 
 
 def _consumed(key: bytes, value: bytes, engine: EngineName) -> Fault:
     whole = len(key) == 17 and value and len(value) % ENTRY_BYTES == 0
-    return None if whole else "has another length than its table's rows"
+    return None if whole else "has the wrong length for its table"
 
 
 def _block(key: bytes, value: bytes, engine: EngineName) -> Fault:
     if len(key) != 9:
-        return "its key is no height"
+        return "has a key that is not a height"
     height = block_record(value).header.height
-    return None if height == schema.height_in(key) else f"holds block {height}"
+    return None if height == schema.height_in(key) else f"contains block {height} instead"
 
 
 def _link(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    return None if (len(key), len(value)) == (9, 32) else "has another length than its table's rows"
+    return None if (len(key), len(value)) == (9, 32) else "has the wrong length for its table"
 
 
 def _epoch(key: bytes, value: bytes, engine: EngineName) -> Fault:
     if len(key) != 9:
-        return "its key is no epoch"
+        return "has a key that is not an epoch number"
     epoch = EPOCH_STEP.decode(value).members.epoch
-    return None if epoch == schema.height_in(key) else f"holds the members of epoch {epoch}"
+    return (
+        None
+        if epoch == schema.height_in(key)
+        else f"contains the validator set of epoch {epoch} instead"
+    )
 
 
 def _pending(key: bytes, value: bytes, engine: EngineName) -> Fault:
     block = describe(value)
     if block is None:
         return "is not a block"
-    return None if block.link == key[1:] else "stands under another block's link"
+    return None if block.link == key[1:] else "is stored under the wrong block hash"
 
 
 def _batch(key: bytes, value: bytes, engine: EngineName) -> Fault:
     raws = _BODIES.decode(value)
     digest = batch_digest([body_id(raw) for raw in raws])
-    return None if digest == key[1:] else "its transactions are not those that its key names"
+    return None if digest == key[1:] else "has transactions that do not match the digest in its key"
 
 
 def _evidence(key: bytes, value: bytes, engine: EngineName) -> Fault:
     EVIDENCE.decode(value)
-    return None if len(key) == 28 else "its key is no position"
+    return None if len(key) == 28 else "has a key that is not a consensus position"
 
 
 def _checkpoint(key: bytes, value: bytes, engine: EngineName) -> Fault:
     if len(key) != 9:
-        return "its key is no height"
+        return "has a key that is not a height"
     height = KEPT.decode(value).checkpoint.statement.height
-    return None if height == schema.height_in(key) else f"holds the checkpoint of height {height}"
+    return (
+        None
+        if height == schema.height_in(key)
+        else f"contains the checkpoint for height {height} instead"
+    )
 
 
 _CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], Fault]] = {
@@ -182,24 +186,24 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], Fault]] = {
 
 
 def row_fault(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    """Return what is wrong with this row by itself, or None."""
+    """Validate a single row and return a description of the problem, or None if it is valid."""
     check = _CHECKS.get(key[:1])
     if check is None:
-        return "this release knows no such table"
+        return "belongs to a table unknown to this release"
     try:
         return check(key, value, engine)
     except Refused as refused:
-        return f"does not decode: {refused.detail}"
+        return f"cannot be decoded: {refused.detail}"
     except (Damaged, msgspec.DecodeError, UnicodeDecodeError) as error:
         return str(error)
 
 
-# -- all rows ----------------------------------------------------------------------------------------------------------
+# Whole tables
 
 
 @dataclass(slots=True)
 class Counts:
-    """How many rows depth 1 has read."""
+    """The number of rows read at verification depth 1, in total and per table."""
 
     rows: int = 0
     of: dict[bytes, int] = field(default_factory=dict)
@@ -209,8 +213,9 @@ class Counts:
 def check_rows(
     store: Store, engine: EngineName, heights: range, findings: Findings, progress: Progress
 ) -> Counts:
-    """Check every row of every table, and return their numbers. `heights` are those from the first stored block to
-    the last final one; each must have a block and a link."""
+    """Validate every row of every table and return the row counts. Each height in `heights`, from
+    the first stored block to the last final one, must have a block and a block hash.
+    """
     counts = Counts()
     for table in sorted({*_CHECKS, *_strangers(store)}):
         last, seen = table, 0
@@ -223,10 +228,12 @@ def check_rows(
                 if seen % _PROGRESS_ROWS == 0:
                     progress("records", counts.rows + seen, 0)
         except OperationalError as error:
-            findings.add(Depth.RECORDS, last, f"the row after this one: {error}", height_of(last))
+            findings.add(
+                Depth.RECORDS, last, f"cannot read the row after this one: {error}", height_of(last)
+            )
         counts.of[table] = seen
         counts.rows += seen
-    for table, more in ((schema.BLOCK, 0), (schema.LINK, 1)):  # the link of height 0 always stays
+    for table, more in ((schema.BLOCK, 0), (schema.LINK, 1)):  # the genesis hash is never pruned
         if counts.of[table] != len(heights) + more:
             _check_complete(store, table, heights, findings)
     progress("records", counts.rows, counts.rows)
@@ -234,8 +241,9 @@ def check_rows(
 
 
 def _strangers(store: Store) -> Iterator[bytes]:
-    """Yield first bytes of keys that belong to no table of ours. If the disk cannot be read there, the scan of a
-    known table reports it."""
+    """Yield key prefixes in the store that belong to no known table. Read errors are skipped,
+    because the scan of a known table reports them.
+    """
     for first in range(256):
         letter = bytes([first])
         if letter not in _CHECKS:
@@ -247,8 +255,9 @@ def _strangers(store: Store) -> Iterator[bytes]:
 
 
 def _check_complete(store: Store, table: bytes, heights: range, findings: Findings) -> None:
-    """Report heights without a row, and rows at other heights. Rows are read one by one, because a scan stops at
-    damage."""
+    """Report missing heights and rows outside the expected range. Rows are read individually,
+    because a scan stops at the first damaged row.
+    """
     for at in heights:
         key = schema.at_height(table, at)
         try:
@@ -261,15 +270,15 @@ def _check_complete(store: Store, table: bytes, heights: range, findings: Findin
             at = schema.height_in(key)
             if at >= heights.stop:
                 last = heights.stop - 1
-                findings.add(Depth.RECORDS, key, f"stands above the last final block {last}", at)
+                findings.add(Depth.RECORDS, key, f"is above the last final block {last}", at)
             elif at and at < heights.start:
-                findings.add(Depth.RECORDS, key, "stands below the first block that is here", at)
+                findings.add(Depth.RECORDS, key, "is below the ledger's first block", at)
     except OperationalError:
-        return  # the scan of all rows reports it
+        return  # reported by the full scan
 
 
 def height_of(key: bytes) -> int | None:
-    """Return the height that the key of a block or a link names; None for other keys."""
+    """Return the height in a block or block hash key, or None for other keys."""
     return (
         schema.height_in(key) if key[:1] in (schema.BLOCK, schema.LINK) and len(key) == 9 else None
     )

@@ -1,8 +1,8 @@
-"""`tallystick ledger verify`: runs the depths of verification in their order on one ledger, which nobody may write
-meanwhile.
+"""`tallystick ledger verify`: runs the verification depths in order on a ledger that is not being
+written.
 
-Decided here: what is checked in which order, and that each depth runs whatever the one before it found: the more is
-known of a damaged ledger, the better. Nothing is written except to the temporary ledger of depth 4.
+Each depth runs even if an earlier one found problems, to report as much as possible about a damaged
+ledger. Only the temporary ledger of depth 4 is written.
 """
 
 from collections.abc import Callable
@@ -35,15 +35,16 @@ def verify(
     scratch: Callable[[], WritableStore] = MemoryStore,
     check_vote: Verify = verify_vote,
 ) -> Report:
-    """Verify the whole ledger, and return the report. `scratch` opens an empty database for depth 4, which grows as
-    large as this one."""
+    """Verify the ledger to the given depth and return the report. `scratch` opens an empty database
+    for depth 4, which grows to the size of the ledger.
+    """
     findings = Findings()
     try:
         horizon = read_horizon(store)
         first = 1 if horizon is None else horizon.first
     except Damaged as damaged:
         findings.add(Depth.RECORDS, schema.HORIZON, str(damaged))
-        # Without the horizon nothing shows which block the first one follows.
+        # Without the pruning boundary, the first block's parent is unknown.
         horizon, first, depth = None, lowest(store), Depth.RECORDS
     height, link, fault = last_final(store, first)
     if fault is not None:
@@ -57,7 +58,9 @@ def verify(
     if depth >= Depth.HEADERS:
         walk.run(heights, progress)
         if not findings.found and walk.link != link:
-            findings.add(Depth.HEADERS, schema.FINAL, "is not the link of the last block", height)
+            findings.add(
+                Depth.HEADERS, schema.FINAL, "does not match the hash of the last block", height
+            )
     if depth >= Depth.MERKLE:
         progress("state", 0, 0)
         root = check_state(store, height, walk.state_root, findings)
@@ -83,34 +86,42 @@ def verify(
 
 
 def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> int:
-    """Return the height from which on blocks have their transactions. If that row cannot be believed, return a height
-    above all blocks, so that one fault gives one finding.
+    """Return the height from which blocks include their transactions. If that row is invalid,
+    return a height above all blocks, so that it causes only one finding.
 
-    Raises `OperationalError` if blocks would have to be executed from genesis but may not be here.
+    Raises `OperationalError` if re-execution from genesis is requested but the early blocks are
+    unavailable.
     """
     try:
         first = whole_from(store)
-        fault = f"speaks of block {first}, above all" if first > height + 1 else None
+        fault = (
+            f"refers to block {first}, above the last final block" if first > height + 1 else None
+        )
     except (OperationalError, Refused) as error:
         first, fault = height + 1, str(error)
     if fault is not None:
         findings.add(Depth.RECORDS, schema.WHOLE_FROM, fault)
         first = height + 1
     if depth >= Depth.EXECUTE and first > 1:
-        why = fault or f"this ledger was joined from a snapshot, or pruned, below {first}"
+        why = (
+            fault
+            or "this ledger was pruned or joined from a snapshot, and has no full blocks below "
+            f"{first}"
+        )
         raise OperationalError(
-            f"{RejectReason.BELOW_SNAPSHOT.code}: nothing can be executed from genesis: {why}."
-            " Use depth merkle here, and execute at another node"
+            f"{RejectReason.BELOW_SNAPSHOT.code}: cannot re-execute from genesis: {why}. Use "
+            "depth merkle here, and depth execute on another node"
         )
     return first
 
 
 def _count(table: bytes, wanted: int, have: dict[bytes, int], findings: Findings) -> None:
-    """Report a table that has more rows than there are transactions; `Walk` has checked that each transaction has
-    its row."""
+    """Report a table that has more rows than transactions. `Walk` has already checked that every
+    transaction has a row.
+    """
     surplus = have[table] - wanted
     if surplus > 0:
-        findings.add(Depth.MERKLE, table, f"has {surplus} rows more than there are transactions")
+        findings.add(Depth.MERKLE, table, f"has {surplus} more rows than there are transactions")
 
 
 def _execute(

@@ -1,8 +1,8 @@
-"""Verification depth 3 for windows: checks the entries of every window against its record in the state.
+"""Verification depth 3 for expiry windows: checks each window's entries against its state record.
 
-The rows of an open window give its running hash, in their order; those of a closed one give its root, sorted. Not
-here: whether the records are the certified ones (`chain.check_state`), whether the entries match the blocks (depth 4
-makes them again).
+An open window's rows, in order, must match its running hash. A closed window's sorted entries must
+match its Merkle root. `chain.check_state` verifies the records themselves, and depth 4 checks the
+entries against the blocks.
 """
 
 from tallystick.network.proofs.merkle import root_of
@@ -25,8 +25,9 @@ _RECORDS = schema.RECORD + b"window/"
 
 
 def check_windows(store: Store, rows: int, findings: Findings) -> None:
-    """Check the rows of every window that has not been pruned; if none has been, also check that there are no other
-    rows. `rows` is the number of rows in the table."""
+    """Verify the entries of every unpruned expiry window. If no window has been pruned, also report
+    extra rows. `rows` is the table's row count.
+    """
     seen = 0
     try:
         start_ms, gone = windows_from(store)
@@ -35,14 +36,14 @@ def check_windows(store: Store, rows: int, findings: Findings) -> None:
             if len(key) == len(_RECORDS) + 8 and key[1:] >= oldest:
                 seen += _check(store, key, value, findings)
     except OperationalError:
-        return  # the scan of all rows reports it
+        return  # reported by the full scan
     if rows > seen and not start_ms and not findings.found:
-        what = f"has {rows - seen} rows more than windows have"
+        what = f"has {rows - seen} rows that belong to no expiry window"
         findings.add(Depth.MERKLE, schema.CONSUMED, what)
 
 
 def _check(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
-    """Check one window, and return how many rows it has."""
+    """Verify one expiry window and return its row count."""
     try:
         record = window_record(value)
         entries = _entries(store, int.from_bytes(key[-8:], "big"), record.count)
@@ -55,7 +56,7 @@ def _check(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
         leaves = leaf_hashes(entries.between(0, entries.count))
         held = root_of(leaves) == record.root
     if not held or entries.count != record.count:
-        findings.add(Depth.MERKLE, key, "is not what the entries of the window give")
+        findings.add(Depth.MERKLE, key, "does not match the entries of the expiry window")
     return entries.rows
 
 
@@ -64,6 +65,6 @@ def _entries(store: Store, start_ms: int, count: int) -> WindowEntries:
     while entries.count < count:
         row = read(store, schema.consumed_row(start_ms, entries.rows))
         if not row or len(row) % ENTRY_BYTES:
-            raise Damaged(f"row {entries.rows} of its entries is missing or cut")
+            raise Damaged(f"row {entries.rows} of its entries is missing or truncated")
         entries.add(row)
     return entries

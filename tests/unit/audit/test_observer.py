@@ -47,9 +47,9 @@ async def test_a_failing_disk_ends_the_process_and_a_divergence_does_not() -> No
     observer = Observer(lambda: now[0], lambda: 0, 1_000)
 
     async def halted() -> str:
-        return "the world failed us: fsync"
+        return "operational error: fsync"
 
-    assert await observer.wait_beyond_repair(halted) == "the world failed us: fsync"
+    assert await observer.wait_beyond_repair(halted) == "operational error: fsync"
     now[0] = replace(now[0], halted="our execution differs from what a quorum certified height=8")
     with capture_logs() as lines, pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
@@ -59,5 +59,5 @@ async def test_a_failing_disk_ends_the_process_and_a_divergence_does_not() -> No
 
 
 def test_an_observers_app_takes_nobody_who_submits(tmp_path: Any) -> None:
-    with pytest.raises(InvariantError, match="somebody who submits"):
+    with pytest.raises(InvariantError, match="transaction submitter"):
         make_observer_app(Stage(tmp_path).parts)

@@ -61,7 +61,7 @@ def test_everybody_is_watched_unless_some_are_named(network: Path) -> None:
     assert json.loads(said)["watched"] == ["bank-b", "books"]
     code, said = run(network, "--only", "bank-x")
     assert code == 1
-    assert "has no bank-x: it names bank-a, bank-b, books, regulator" in said
+    assert "has no server named bank-x; it lists bank-a, bank-b, books, regulator" in said
 
 
 @pytest.mark.parametrize("kind", ["web3", "hub"])
@@ -75,7 +75,7 @@ def test_a_server_beside_the_books_is_believed_by_their_certificate(
     assert "127.0.0.1:8545" in jobs[-1]
     code, said = run(network, "--only", "bank-a", f"--{kind}", "127.0.0.1:8545")
     assert code == 1
-    assert "no books are watched" in said
+    assert "no books service is being monitored" in said
 
 
 def test_who_is_called_stays_as_people_have_written_it(network: Path) -> None:
@@ -122,8 +122,8 @@ def test_each_fraud_service_is_watched_under_a_name_of_its_own(network: Path) ->
         (["--alertmanager", "9093"], "'9093' is not HOST:PORT"),
         (["--relay", "http://x:1"], "'http://x:1' is not HOST:PORT"),
         (["--fraud", "7690"], "'7690' is not HOST:PORT"),
-        (["--webhook", "ops@bank.example"], "'ops@bank.example' is not an address that begins"),
-        (["--token-file", "{network}/network.json"], "holds no token"),
+        (["--webhook", "ops@bank.example"], "'ops@bank.example' is not a URL that starts"),
+        (["--token-file", "{network}/network.json"], "does not contain a valid token"),
         (["--token-file", "{network}/nothing"], "No such file"),
     ],
 )
@@ -139,7 +139,7 @@ def test_a_certificate_of_somebody_else_is_not_believed(network: Path) -> None:
     make_identity("other", network / "other.key", path)
     code, said = run(network)
     assert code == 1
-    assert "holds another key than the network's file pins for bank-a" in said
+    assert "does not match the key pinned for bank-a" in said
 
 
 def test_a_folder_that_is_no_network_is_named(tmp_path: Path) -> None:

@@ -125,14 +125,14 @@ def test_a_bad_certificate_of_a_peer_is_told_as_what_it_costs(node: Path) -> Non
     assert told["stops_the_start"] == []
     (sentence,) = told["costs_a_link"]
     assert "the certificate of peer 1 (bank-b), " in sentence
-    assert sentence.endswith("tls.crt, cannot be read: it holds none")
+    assert sentence.endswith("tls.crt, cannot be read: the file contains no valid certificate")
 
 
 def test_a_full_disk_is_told(node, monkeypatch):
     full = (*os.statvfs(node)[:4], 10, 10, *os.statvfs(node)[6:])
     monkeypatch.setattr("os.statvfs", lambda _: os.statvfs_result(full))
     done = run(node)
-    assert (done.exit_code, "is full: 40 kB are left" in done.output) == (1, True), done.output
+    assert (done.exit_code, "is full: 40 kB free" in done.output) == (1, True), done.output
 
 
 def test_a_peer_pinned_to_somebody_elses_key_is_told(node: Path) -> None:
@@ -189,7 +189,7 @@ def test_what_expires_soon_is_told_and_stops_nothing(node: Path) -> None:
     path.write_bytes(renewed.public_bytes(Encoding.PEM))
     done = run(node)
     assert (done.exit_code, "no problems found" in done.output) == (0, True)
-    assert "soon: the certificate of bank-a expires in 20 days" in done.output
+    assert "warning: the certificate of bank-a expires in 20 days" in done.output
     assert json.loads(run(node, "--json").output)["expires"] == [
         "the certificate of bank-a expires in 20 days"
     ]

@@ -81,16 +81,16 @@ def with_other_peer(config: NodeConfig, folder: Path) -> NodeConfig:
         (with_other_checkpoint_key, "checkpoint.key is not the key that genesis lists for node 0"),
         (
             lambda config, _: replace(config, checkpoint_key=None),
-            "checkpoint_key is missing, and the members of this network have one each",
+            "checkpoint_key is missing; this network requires one for each validator",
         ),
-        (with_other_tls_key, "is not the certificate of the key that genesis lists for bank-a"),
+        (with_other_tls_key, "does not match the TLS key that genesis lists for bank-a"),
         (with_broken_genesis, "cannot be used"),
         (with_broken_jwks, "is a private key"),
         (
             lambda config, _: replace(config, peers=()),
-            "no \\[\\[peers\\]\\] entry for member bank-b",
+            "no \\[\\[peers\\]\\] entry for validator bank-b",
         ),
-        (lambda config, _: replace(config, id=7), "genesis lists no member 7"),
+        (lambda config, _: replace(config, id=7), "genesis lists no validator 7"),
     ],
 )
 def test_a_wrong_file_is_a_sentence(
@@ -126,7 +126,7 @@ def test_a_member_that_was_put_out_is_told_so_when_it_is_started_again(network: 
         state = SimpleNamespace(record={MEMBERS_KEY: MEMBERSHIP.encode(now)}.get)
         return SimpleNamespace(state=state)
 
-    with pytest.raises(OperationalError, match=r"bank-a \(0\) is a member no more"):
+    with pytest.raises(OperationalError, match=r"bank-a \(0\) was removed from the validator set"):
         check_standing(config, ledger_without(first))
     check_standing(config, ledger_without(structs.replace(first, id=9)))
 
@@ -139,7 +139,7 @@ def test_a_guard_without_its_file_and_a_database_in_use_are_told_and_unlocked(
     with pytest.raises(OperationalError):
         compose_node(config)
     holder.close()
-    with pytest.raises(OperationalError, match="there is no guard file"):
+    with pytest.raises(OperationalError, match=r"double-sign guard file .* is missing"):
         compose_node(replace(config, guard=tmp_path / "guard"))
     LevelStore(tmp_path / "data").close()
 

@@ -176,7 +176,7 @@ def test_a_running_node_is_backed_up_and_nothing_else_touches_its_folder(grounds
 def test_the_backup_and_the_stopped_node_are_sound_to_the_last_level(grounds: Grounds) -> None:
     unopened = run("verify", grounds.backup)
     assert unopened.exit_code == 1
-    assert f"under the key with the id {grounds.online['key']}: name that key with --key" in unopened.stderr  # fmt: skip
+    assert f"with the key with the id {grounds.online['key']}: specify that key with --key" in unopened.stderr  # fmt: skip
     online = grounds.online
     for words in (
         (grounds.backup, *grounds.key),
@@ -237,7 +237,7 @@ def test_an_archive_is_verified_alone_and_with_its_ledger(grounds: Grounds, arch
     for words in (("--config", grounds.member), (archive, "--config", grounds.member)):
         shown = run("verify", *words)
         assert shown.exit_code == 3
-        assert re.search(r"blocks? \d.* in no file", shown.stdout)
+        assert re.search(r"blocks? \d.* not in any (readable )?file", shown.stdout)
 
 
 def test_what_does_not_come_back_is_named_and_is_no_success(
@@ -249,10 +249,10 @@ def test_what_does_not_come_back_is_named_and_is_no_success(
     missing.unlink()
     shown = run(*words)
     assert shown.exit_code == 1
-    assert re.search(r"not back: blocks? \d.* in no file", shown.stdout)
+    assert re.search(r"not restored: blocks? \d.* not in any (readable )?file", shown.stdout)
     missing.write_bytes(kept[:-1])
     [damaged, *_] = document(*words, code=1)["lacking"]
-    assert f"{missing} was changed or cut" in damaged
+    assert f"{missing} was changed, truncated or renamed" in damaged
     missing.write_bytes(kept)
     assert document(*words)["lacking"] == []
     assert document("verify", "--config", grounds.member, "--level", "execute")["sound"]
@@ -270,7 +270,7 @@ def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
         patched.setattr("tallystick.node.upkeep.peers.PATIENCE_SECONDS", 0.05)
         alone = run("repair", "--config", grounds.observer)
     assert alone.exit_code == 1
-    assert "is damaged or missing here, and no peer gave it" in alone.stderr
+    assert "is damaged or missing, and no peer supplied it" in alone.stderr
     with RunningMember(grounds):
         done = document("repair", "--config", grounds.observer)
     assert done["repaired"]
@@ -318,7 +318,7 @@ def test_a_member_with_a_damaged_promise_is_refused_with_the_way_out(
     assert found["findings"][0]["table"] == "meta"
     refused = run("repair", "--config", grounds.member)
     assert refused.exit_code == 1
-    assert "The way out is the bank's spare id" in refused.stderr
+    assert "Activate the bank's spare id" in refused.stderr
 
 
 def test_a_start_on_a_damaged_ledger_ends_with_the_sentence_that_leads_on(
@@ -376,7 +376,7 @@ def test_two_ledgers_that_differ_leave_evidence(
     damage(grounds.member, key, value)
     shown = run("compare", *words)
     assert shown.exit_code == 3
-    assert f"taken {key[1:].hex()} is the first" in shown.stdout
+    assert f"starting at taken {key[1:].hex()}" in shown.stdout
     assert json.loads(evidence.read_text())["kind"] == "rows"
 
 
@@ -388,7 +388,7 @@ def test_two_ledgers_that_differ_leave_evidence(
         (("verify", "DATA"), "--genesis is required"),
         (
             ("verify", "DATA", "--level", "everything"),
-            "--depth takes records, headers, merkle, execute",
+            "--depth must be one of records, headers, merkle, execute",
         ),
         (
             ("compare", "https://127.0.0.1:1", "DATA", "--genesis", "GENESIS"),

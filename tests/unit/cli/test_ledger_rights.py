@@ -31,7 +31,7 @@ def test_a_stopped_nodes_ledger_is_verified_by_somebody_who_may_only_read(folder
     lab = grown()
     on_disk(folder, stored(lab))
     with read_only(folder):
-        with pytest.raises(FolderNotWritable, match=f"cannot write into {folder}"):
+        with pytest.raises(FolderNotWritable, match=f"cannot write to {folder}"):
             hold(folder)
         with opened(Place(folder, lab.genesis, False, ())) as (store, scratch):
             report = verify(

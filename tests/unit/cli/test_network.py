@@ -286,7 +286,7 @@ def test_a_wrong_configuration_is_explained_fault_by_fault(tmp_path: Path) -> No
     path.write_text('id = "x"\nspeed = 3\n')
     result = RUNNER.invoke(node_app, ["run", "--config", str(path)])
     assert result.exit_code == 1
-    assert f"error: {path}: speed: there is no such setting" in result.stderr
+    assert f"error: {path}: speed: unknown setting" in result.stderr
     assert f"error: {path}: id: is 'x', wants a whole number" in result.stderr
 
 

@@ -84,20 +84,20 @@ def test_a_node_refuses_a_missing_and_a_wrong_key_and_a_plain_folder_each_in_a_s
     key.rename(node / "keys" / "right.key")
     code, output = run("run", "--config", str(node / "node.toml"))
     assert code == 1
-    assert f"there is no key file {key}" in output
+    assert f"key file {key} not found" in output
     make_key_file(key)
     code, output = run("run", "--config", str(node / "node.toml"))
     assert code == 1
-    assert "the wrong key: the data in" in output
+    assert "wrong key: the data in" in output
     configure(node, 'key = "file:keys/storage.key"', "")
     code, output = run("run", "--config", str(node / "node.toml"))
     assert code == 1
-    assert "the configuration names no key" in output
+    assert "no key is configured" in output
 
 
 def test_a_storage_table_with_faults_says_all_of_them(node: Path) -> None:
     configure(node, 'key = "file:keys/storage.key"', 'key = "keys/storage.key"\nsecret = 1')
-    with pytest.raises(ConfigError, match=r"storage\.secret: there is no such setting"):
+    with pytest.raises(ConfigError, match=r"storage\.secret: unknown setting"):
         load_config(node / "node.toml")
     configure(node, "\nsecret = 1", '\nnew_key = "0011"')
     with pytest.raises(ConfigError) as faults:
@@ -107,10 +107,10 @@ def test_a_storage_table_with_faults_says_all_of_them(node: Path) -> None:
         "storage.new_key",
     ]
     configure(node, 'key = "keys/storage.key"\nnew_key = "0011"', 'new_key = "env:NEXT"')
-    with pytest.raises(ConfigError, match=r"new_key is set and storage\.key is not"):
+    with pytest.raises(ConfigError, match=r"new_key requires storage\.key to be set"):
         load_config(node / "node.toml")
     configure(node, "[storage]", "storage = 1\n[elsewhere]")
-    with pytest.raises(ConfigError, match=r"wants a \[storage\] table"):
+    with pytest.raises(ConfigError, match=r"expected a \[storage\] table"):
         load_config(node / "node.toml")
 
 
@@ -145,9 +145,9 @@ def test_a_plain_folder_is_sealed_by_the_command_that_the_refusal_names(node: Pa
     assert f"`tallystick node seal --config {config}`" in output
     code, output = run("seal", "--config", config)
     assert code == 0, output
-    assert "700 rows are sealed; file:keys/storage.key" in output
+    assert "encrypted 700 rows with file:keys/storage.key" in output
     code, output = run("seal", "--config", config)
-    assert (code, "sealed already" in output) == (1, True)
+    assert (code, "already encrypted" in output) == (1, True)
     configure(node, 'key = "file:keys/storage.key"', "")
     code, output = run("seal", "--config", config)
     assert (code, "has no storage key; set `key` in [storage]" in output) == (1, True)

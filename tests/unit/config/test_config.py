@@ -85,7 +85,7 @@ def test_the_archive_is_a_path_like_the_others(folder: Path) -> None:
     text = MEMBER + PEER.format(hash="ab" * 32) + "[storage]\narchive = {}\n"
     assert load(folder, text.format('"old"')).storage.archive == folder / "old"
     assert good(folder).storage.archive is None
-    assert faults(folder, text.format("7")) == ["storage.archive: wants a path in quotes"]
+    assert faults(folder, text.format("7")) == ["storage.archive: expected a quoted path"]
 
 
 def test_an_absolute_path_stays(folder: Path) -> None:
@@ -97,22 +97,22 @@ def test_all_faults_are_named_at_once(folder: Path) -> None:
     text = MEMBER.replace("id = 0", 'id = "zero"').replace('name = "bank-a"\n', "")
     found = faults(folder, text + 'colour = "red"\nverifiers = "magic"\nlog_level = 3\n')
     assert found == [
-        "colour: there is no such setting",
-        "id: is 'zero', wants a whole number",
+        "colour: unknown setting",
+        "id: is 'zero', expected an integer",
         "name: is missing",
-        "verifiers: is 'magic', not one of inline, threads, processes",
-        "log_level: is 3, not one of debug, info, warning, error",
+        "verifiers: is 'magic', expected one of inline, threads, processes",
+        "log_level: is 3, expected one of debug, info, warning, error",
     ]
 
 
 @pytest.mark.parametrize(
     ("line", "sentence"),
     [
-        ("id = true", "id: is True, wants a whole number"),
-        ("id = 1.0", "id: is 1.0, wants a whole number"),
-        ('data = ""', "data: wants a path in quotes"),
-        ("metrics_open_on_loopback = 1", "metrics_open_on_loopback: is 1, wants true or false"),
-        ("peers = 3", "peers: wants [[peers]] tables"),
+        ("id = true", "id: is True, expected an integer"),
+        ("id = 1.0", "id: is 1.0, expected an integer"),
+        ('data = ""', "data: expected a quoted path"),
+        ("metrics_open_on_loopback = 1", "metrics_open_on_loopback: is 1, expected true or false"),
+        ("peers = 3", "peers: expected [[peers]] tables"),
     ],
 )
 def test_a_wrong_type_is_named(folder: Path, line: str, sentence: str) -> None:
@@ -149,34 +149,36 @@ def test_numbers_are_taken_at_their_bounds_and_refused_beyond(
         assert replace(config, **changed(name, value)).validate() == []
     for value in (low - 1, high + 1):
         (fault,) = replace(config, **changed(name, value)).validate()
-        assert fault == f"{name} is {value}, not within {low} to {high}"
+        assert fault == f"{name} is {value}; it must be between {low} and {high}"
 
 
 def test_a_member_votes_and_an_observer_holds_no_key_that_does(folder: Path) -> None:
     config = good(folder)
     assert replace(config, vote_key=None, guard=None).validate() == [
-        "vote_key is missing: a member votes",
-        "guard is missing: a member votes",
+        "vote_key is missing; it is required for a validator",
+        "guard is missing; it is required for a validator",
     ]
     observer = replace(config, role="observer", id=1_000)
     assert observer.validate() == [
-        "vote_key is set: an observer holds no voting key",
-        "guard is set: an observer holds no voting key",
+        "vote_key must not be set for an observer",
+        "guard must not be set for an observer",
     ]
     keyless = replace(observer, vote_key=None, guard=None)
     assert keyless.validate() == []
     assert replace(keyless, peer_port=1).validate() == [
-        "peer_port is set: an observer only dials, it does not listen for nodes"
+        "peer_port must not be set for an observer, which only makes outgoing peer connections"
     ]
     assert replace(keyless, peers=()).validate() == [
-        "peers: an observer needs at least one node to dial"
+        "peers: an observer needs at least one peer with a host to connect to"
     ]
 
 
 @pytest.mark.parametrize(("role", "id_"), [("member", 1_000), ("observer", 999)])
 def test_the_id_says_the_role(folder: Path, role: str, id_: int) -> None:
     config = replace(good(folder), role=role, id=id_)  # type: ignore[arg-type]
-    assert f"id {id_} is not {role}'s: observers have ids from 1000 on" in config.validate()
+    assert any(
+        each.startswith(f"id {id_} is not valid for role {role}") for each in config.validate()
+    )
 
 
 def changed(name: str, value: object) -> Any:
@@ -191,13 +193,15 @@ def peer(number: int, **changes: object) -> PeerConfig:
 def test_peers_are_checked_one_by_one(folder: Path) -> None:
     config = good(folder)
     assert replace(config, peers=(peer(0),)).validate() == ["peer 0 (n0): has this node's own id"]
-    assert replace(config, peers=(peer(1), peer(1))).validate() == ["peers: an id stands twice"]
+    assert replace(config, peers=(peer(1), peer(1))).validate() == [
+        "peers: an id is listed more than once"
+    ]
     for change, sentence in (
-        ({"tls_key_hash": "ab" * 31}, "tls_key_hash is not 64 hex digits"),
-        ({"tls_key_hash": "xy" * 32}, "tls_key_hash is not 64 hex digits"),
-        ({"port": 0}, "wants host and port, or neither"),
-        ({"host": ""}, "wants host and port, or neither"),
-        ({"port": 65_536}, "wants host and port, or neither"),
+        ({"tls_key_hash": "ab" * 31}, "tls_key_hash must be 64 hex digits"),
+        ({"tls_key_hash": "xy" * 32}, "tls_key_hash must be 64 hex digits"),
+        ({"port": 0}, "set both host and a valid port, or neither"),
+        ({"host": ""}, "set both host and a valid port, or neither"),
+        ({"port": 65_536}, "set both host and a valid port, or neither"),
     ):
         (fault,) = replace(config, peers=(peer(1, **change),)).validate()
         assert fault == f"peer 1 (n1): {sentence}"
@@ -208,13 +212,13 @@ def test_the_number_of_peers_has_a_bound(folder: Path) -> None:
     at = tuple(peer(number) for number in range(1, PEERS_MAX + 1))
     assert replace(config, peers=at).validate() == []
     over = replace(config, peers=(*at, peer(60_000))).validate()
-    assert over == [f"peers: {PEERS_MAX + 1} are listed, at most {PEERS_MAX} are used"]
+    assert over == [f"peers: {PEERS_MAX + 1} are listed, but the limit is {PEERS_MAX}"]
 
 
 def test_missing_files_are_named(folder: Path) -> None:
     (folder / "vote.key").unlink()
     text = MEMBER + PEER.format(hash="ab" * 32)
-    assert faults(folder, text) == [f"vote_key: there is no file {folder / 'vote.key'}"]
+    assert faults(folder, text) == [f"vote_key: file not found: {folder / 'vote.key'}"]
     assert load_config(folder / "node.toml", files=False).name == "bank-a"
 
 
@@ -234,8 +238,7 @@ def test_a_file_is_read_as_editors_save_it(folder: Path, encoding: str, ends: st
 def test_a_setting_below_the_last_table_is_told_where_it_belongs(folder: Path) -> None:
     text = MEMBER + PEER.format(hash="ab" * 32)
     sentence = (
-        "{}: is a setting of the node, and TOML counts it to {}, the last table above it: "
-        "move it up, before the first line in brackets"
+        "{}: is a top-level setting, but it appears inside {}: move it above the first table header"
     )
     for added, name, table in (
         ('log_level = "debug"', "peers[0].log_level", "[[peers]]"),
@@ -244,7 +247,7 @@ def test_a_setting_below_the_last_table_is_told_where_it_belongs(folder: Path) -
         assert faults(folder, f"{text}{added}\n") == [sentence.format(name, table)]
     for at_end in (MEMBER, text):
         (fault,) = faults(folder, at_end + "keep_days = 3\n")
-        assert fault.endswith("keep_days: belongs below the line [storage]")
+        assert fault.endswith("keep_days: belongs in the [storage] table")
 
 
 def test_what_a_running_node_takes_over_is_told_from_what_waits_for_a_restart(folder: Path) -> None:
@@ -259,10 +262,10 @@ def test_what_a_running_node_takes_over_is_told_from_what_waits_for_a_restart(fo
         storage=StorageConfig(key="env:KEY", keep_days=3),
     )
     assert changes(before, now) == (
-        ["peer 2 (n2) is new", "peer 1 (bank-b): host", "tls_certificate"],
+        ["peer 2 (n2) was added", "peer 1 (bank-b): host", "tls_certificate"],
         ["api_port", "storage.keep_days"],
     )
-    assert changes(now, before)[0][0] == "peer 2 (n2) is gone"
+    assert changes(now, before)[0][0] == "peer 2 (n2) was removed"
 
 
 def test_one_port_is_not_used_twice_and_an_address_is_an_address(folder: Path) -> None:
@@ -273,7 +276,7 @@ def test_one_port_is_not_used_twice_and_an_address_is_an_address(folder: Path) -
 
 
 def test_a_file_that_is_none_says_so(folder: Path) -> None:
-    assert faults(folder, "id = ")[0].startswith("is not TOML")
+    assert faults(folder, "id = ")[0].startswith("is not valid TOML")
     assert faults(folder, "#" * (CONFIG_BYTES_MAX + 1)) == [
         f"is larger than {CONFIG_BYTES_MAX} bytes"
     ]
@@ -281,7 +284,7 @@ def test_a_file_that_is_none_says_so(folder: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         load_config(folder / "absent.toml")
     (folder / "node.toml").write_bytes(b"\xff")
-    with pytest.raises(ConfigError, match="is not TOML"):
+    with pytest.raises(ConfigError, match="is not valid TOML"):
         load_config(folder / "node.toml")
 
 
@@ -289,7 +292,7 @@ def test_a_line_pasted_below_one_that_sets_the_same_is_said_to_stand_there_twice
     folder: Path,
 ) -> None:
     (fault,) = faults(folder, MEMBER + 'data = "elsewhere"\n')
-    assert fault == "is not TOML: a setting stands there twice (at line 10, column 19)"
+    assert fault == "is not valid TOML: a setting is defined twice (at line 10, column 19)"
 
 
 def test_every_setting_says_what_it_is() -> None:

@@ -83,7 +83,7 @@ def test_a_folder_without_rights_is_told(tmp_path: Path) -> None:
     health = DiskHealth(tmp_path)
     health.look()
     tmp_path.chmod(0o700)
-    assert "may not be written" in health.troubles()[0]
+    assert "is not writable" in health.troubles()[0]
 
 
 # What is left behind on a full disk --------------------------------------------------------------------
@@ -134,7 +134,7 @@ def test_with_room_the_diagnosis_is_whole_and_the_reserve_stays(tmp_path: Path) 
 
 def test_a_disk_that_hangs_does_not_keep_a_halted_node_from_ending(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "halt-7.json")  # whoever opens it waits for a reader
-    with pytest.raises(OSError, match="the disk does not answer"):
+    with pytest.raises(OSError, match="the disk is not responding"):
         write_in_time(lambda: write_diagnosis(tmp_path, 7, "halted", None, None, ()), 0.01)
 
 

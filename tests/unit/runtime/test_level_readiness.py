@@ -44,7 +44,7 @@ def test_only_the_next_level_and_only_one_that_this_release_knows(
     lab.pass_time(1_000)
     for later in [level for level in LEVELS if level > 2]:
         monkeypatch.delitem(LEVELS, later)
-    for level, sentence in ((2, "the next is 3"), (3, "install a newer one")):
+    for level, sentence in ((2, "the next level is 3"), (3, "install a newer release")):
         with pytest.raises(Refused, match=sentence) as refused:
             readiness(lab, tmp_path).ready_for(level)
         assert refused.value.reason is RejectReason.WRONG_LEVEL
@@ -55,7 +55,7 @@ def test_another_release_does_not_contradict_the_word_that_still_counts(tmp_path
     ledger = lab.core(1).ledger
     other = Word(2, "77" * 32, ledger.time_ms + 30_000)
     (tmp_path / FILE).write_bytes(msgspec.json.encode(other))
-    with pytest.raises(Refused, match="Ask again in 1 minutes"):
+    with pytest.raises(Refused, match="Try again in 1 minutes"):
         readiness(lab, tmp_path).ready_for(2)
     lab.pass_time(32_000)
     assert readiness(lab, tmp_path).ready_for(2).member == 1

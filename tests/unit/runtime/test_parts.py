@@ -87,7 +87,7 @@ def test_a_key_file_that_others_may_touch_is_refused_with_the_command_that_helps
 def test_a_key_file_that_is_none_says_what_is_wrong(tmp_path: Path) -> None:
     encrypted = tmp_path / "encrypted"
     write_vote_key(encrypted, b"right")
-    with pytest.raises(OperationalError, match="Is the password right"):
+    with pytest.raises(OperationalError, match="Check the password"):
         FileVoteSigner(NodeId(1), encrypted, b"wrong")
     with pytest.raises(OperationalError, match="cannot open the key file"):
         FileVoteSigner(NodeId(1), tmp_path / "missing")
@@ -339,7 +339,7 @@ async def test_a_halt_stops_the_parts_and_leaves_with_its_own_code() -> None:
     story: list[str] = []
 
     async def halted() -> str:
-        return "our own rule was broken"
+        return "internal invariant violated"
 
     assert await Supervisor([_part("disk", story)], halted).run() == EXIT_HALTED
     assert story == ["start disk", "stop disk"]
@@ -430,7 +430,7 @@ from tallystick.node.runtime.supervisor import Part, Supervisor, run_process
 async def start(): pass
 async def stop(): threading.Event().wait()
 async def wait():
-    if {halts}: return "our own rule was broken"
+    if {halts}: return "internal invariant violated"
     await asyncio.Event().wait()
 async def build(): return Supervisor([Part("disk", start, stop)], wait)
 sys.exit(run_process(build, lambda: os.kill(os.getpid(), signal.SIGTERM), 0.01))

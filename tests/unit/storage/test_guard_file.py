@@ -124,7 +124,7 @@ def test_two_damaged_slots_refuse_to_open(tmp_path: Path) -> None:
     data[20] ^= 1
     data[SLOT_BYTES + 20] ^= 1
     path.write_bytes(data)
-    with pytest.raises(OperationalError, match="no whole slot"):
+    with pytest.raises(OperationalError, match="no valid record"):
         GuardFile(path)
 
 
@@ -137,23 +137,23 @@ def test_a_slot_copied_over_its_neighbour_does_not_count(tmp_path: Path) -> None
 
 def test_a_cut_file_and_a_missing_file_refuse_to_open(tmp_path: Path) -> None:
     path = tmp_path / "guard"
-    with pytest.raises(OperationalError, match="there is no guard file"):
+    with pytest.raises(OperationalError, match=r"guard file .* is missing"):
         GuardFile(path)
     path.write_bytes(_made(tmp_path / "whole", b"one")[:-1])
-    with pytest.raises(OperationalError, match="is cut"):
+    with pytest.raises(OperationalError, match="is truncated"):
         GuardFile(path)
 
 
 def test_an_existing_guard_is_never_made_anew(tmp_path: Path) -> None:
     _made(tmp_path / "guard", b"one")
-    with pytest.raises(OperationalError, match="sign twice"):
+    with pytest.raises(OperationalError, match="Refusing to reset"):
         GuardFile.create(tmp_path / "guard")
 
 
 def test_one_key_signs_from_one_process(tmp_path: Path) -> None:
     GuardFile.create(tmp_path / "guard")
     first = GuardFile(tmp_path / "guard")
-    with pytest.raises(OperationalError, match="one process only"):
+    with pytest.raises(OperationalError, match="locked by another process"):
         GuardFile(tmp_path / "guard")
     first.close()
 
@@ -163,7 +163,7 @@ def test_a_record_at_its_bound_fits_and_one_byte_more_is_our_mistake(tmp_path: P
     guard = GuardFile(tmp_path / "guard")
     guard.write(b"x" * RECORD_BYTES_MAX)
     assert guard.read() == b"x" * RECORD_BYTES_MAX
-    with pytest.raises(InvariantError, match="above its bound"):
+    with pytest.raises(InvariantError, match="exceeds the size limit"):
         guard.write(b"x" * (RECORD_BYTES_MAX + 1))
     guard.close()
 
@@ -174,7 +174,7 @@ def test_a_failing_write_is_an_operational_error(tmp_path: Path) -> None:
     descriptor = os.open("/dev/full", os.O_WRONLY)
     os.dup2(descriptor, guard._file)
     os.close(descriptor)
-    with pytest.raises(OperationalError, match="cannot write the guard file"):
+    with pytest.raises(OperationalError, match="cannot write the double-sign guard file"):
         guard.write(b"statement")
     assert guard.read() is None
     guard.close()

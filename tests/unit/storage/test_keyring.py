@@ -25,7 +25,7 @@ def test_a_made_key_file_is_its_owners_alone_and_never_overwritten(tmp_path: Pat
     assert len(bytes.fromhex(path.read_text())) == 32
     with pytest.raises(OperationalError, match="never overwritten"):
         make_key_file(path)
-    with pytest.raises(OperationalError, match="cannot make the key file"):
+    with pytest.raises(OperationalError, match="cannot create the key file"):
         make_key_file(tmp_path / "nowhere" / "storage.key")
 
 
@@ -42,15 +42,15 @@ def test_a_key_is_the_same_from_a_file_and_from_the_environment(
 @pytest.mark.parametrize(
     ("source", "sentence"),
     [
-        ("file:absent", "there is no key file"),
+        ("file:absent", "key file .* not found"),
         ("file:.", "cannot read the key file"),
-        ("file:short", "wants 64 hex digits"),
-        ("file:words", "wants 64 hex digits"),
-        ("file:open", r"may be read by others .* \(mode 0640\): chmod 600"),
-        ("env:ABSENT", "the environment has no variable ABSENT"),
-        ("env:SHORT", "the environment variable SHORT does not hold a key"),
-        ("env:", "wants file:PATH, env:NAME or pkcs11:"),
-        ("0011", "wants file:PATH, env:NAME or pkcs11:"),
+        ("file:short", "expected 64 hex digits"),
+        ("file:words", "expected 64 hex digits"),
+        ("file:open", r"accessible to users other than .* \(mode 0640\): chmod 600"),
+        ("env:ABSENT", "environment variable ABSENT is not set"),
+        ("env:SHORT", "the environment variable SHORT does not contain a valid key"),
+        ("env:", "expected file:PATH, env:NAME or pkcs11:"),
+        ("0011", "expected file:PATH, env:NAME or pkcs11:"),
     ],
 )
 def test_a_key_that_cannot_be_used_says_why_and_is_never_quoted(
@@ -86,7 +86,9 @@ def test_a_key_file_on_a_file_system_without_modes_is_not_to_be_changed_by_chmod
     (tmp_path / "key").write_text("5e" * 32)
     (tmp_path / "key").chmod(0o755)
     monkeypatch.setattr(key_sources, "_mounts", lambda: mounts)
-    with pytest.raises(OperationalError, match=r"\(vfat\) keeps no modes.*umask=077") as refused:
+    with pytest.raises(
+        OperationalError, match=r"\(vfat\) does not support file permissions.*umask=077"
+    ) as refused:
         open_key("file:key", tmp_path)
     assert "chmod" not in str(refused.value)
 
@@ -126,7 +128,7 @@ def test_a_ring_is_never_made_over_another(tmp_path: Path) -> None:
 
 
 def test_a_key_is_not_forgotten_before_it_retires(tmp_path: Path) -> None:
-    with pytest.raises(InvariantError, match="before it retired"):
+    with pytest.raises(InvariantError, match="not retired"):
         ring_with(tmp_path, 1).forget_below(2)
 
 
@@ -169,11 +171,13 @@ def test_a_wrong_key_names_both_keys_and_a_damaged_ring_does_not_blame_the_key(
     for name in FILES:
         text = (tmp_path / name).read_bytes()
         (tmp_path / name).write_bytes(text.replace(b'"sealed":"', b'"sealed":"AAAA'))
-    with pytest.raises(KeyringDamaged, match="damaged: its key is the right one"):
+    with pytest.raises(KeyringDamaged, match="damaged: the key id matches"):
         Keyring.open(tmp_path, [OLD])
     for name in FILES:
         (tmp_path / name).write_bytes(b"")
-    with pytest.raises(KeyringDamaged, match=r"Put keyring or keyring.copy back .* Without a copy"):
+    with pytest.raises(
+        KeyringDamaged, match=r"Restore keyring or keyring.copy .* Without a backup"
+    ):
         Keyring.open(tmp_path, [OLD])
 
 
@@ -198,7 +202,7 @@ def test_a_full_ring_takes_no_more_and_says_what_to_do(
 ) -> None:
     monkeypatch.setattr(keyring, "DATA_KEYS_MAX", 2)
     ring = ring_with(tmp_path, 2)
-    with pytest.raises(OperationalError, match=r"takes no more: .*tallystick node rekey --wait"):
+    with pytest.raises(OperationalError, match=r"is full .*tallystick node rekey --wait"):
         ring.add_data_key()
 
 

@@ -30,7 +30,9 @@ def plain(tmp_path: Path) -> Path:
 
 
 def test_a_plain_database_under_a_key_is_refused_with_the_way_on(plain: Path) -> None:
-    with pytest.raises(OperationalError, match=r"is not sealed, or its keyring is lost.*node seal"):
+    with pytest.raises(
+        OperationalError, match=r"is not encrypted or its keyring is missing.*node seal"
+    ):
         open_store(plain, [OLD], HINT)
     assert not is_sealed(plain)
     assert dict(open_store(plain, []).scan(b"")) == ROWS
@@ -38,11 +40,11 @@ def test_a_plain_database_under_a_key_is_refused_with_the_way_on(plain: Path) ->
 
 def test_a_sealed_database_without_a_key_is_refused(tmp_path: Path) -> None:
     opened(tmp_path / "data").close()
-    with pytest.raises(OperationalError, match=r"names no key: set key in \[storage\]"):
+    with pytest.raises(OperationalError, match=r"no key is configured: set key in \[storage\]"):
         open_store(tmp_path / "data", [])
     for name in FILES:
         (tmp_path / "data" / name).unlink()
-    with pytest.raises(OperationalError, match="its keyring is lost"):
+    with pytest.raises(OperationalError, match="its keyring is missing"):
         open_store(tmp_path / "data", [OLD], HINT)
 
 
@@ -88,7 +90,7 @@ def test_a_plain_database_is_sealed_and_reads_the_same(
     store = opened(plain)
     assert dict(store.scan(b"")) == ROWS
     store.close()
-    with pytest.raises(OperationalError, match="sealed already"):
+    with pytest.raises(OperationalError, match="already encrypted"):
         seal_plain(plain, OLD)
 
 
@@ -143,7 +145,9 @@ def test_a_crash_at_any_step_of_sealing_leaves_the_plain_database_or_ends_with_t
             pass
     if not finished and not is_sealed(plain):
         if (plain / opening.DONE).exists():
-            with pytest.raises(OperationalError, match=r"being sealed .* run .*node seal.* again"):
+            with pytest.raises(
+                OperationalError, match=r"has not finished: run .*node seal.* again"
+            ):
                 open_store(plain, [OLD], HINT)
         else:
             store = open_store(plain, [])

@@ -67,7 +67,7 @@ def test_a_ledger_is_read_without_any_right_to_write_its_folder(
         store.close()
         before = contents(folder)
         with read_only(folder):
-            with pytest.raises(OperationalError, match=r"cannot write into .*: Permission denied"):
+            with pytest.raises(OperationalError, match=r"cannot write to .*: Permission denied"):
                 open_store(folder, keys)
             with readable_copy(folder) as copy:
                 store = open_store(copy, keys)

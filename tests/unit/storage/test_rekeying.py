@@ -55,9 +55,7 @@ def test_after_rekeying_the_old_key_opens_nothing_and_rows_follow_with_the_nodes
     assert len(store.ring.data_keys) == 1
     store.close()
     assert {sealing.key_number(row) for row in raw_rows(folder).values()} == {3}
-    with pytest.raises(
-        OperationalError, match=r"the wrong key: .* sealed under the key with the id"
-    ):
+    with pytest.raises(OperationalError, match=r"wrong key: .* encrypted with the key with the id"):
         opened(folder, OLD)
     store = opened(folder, NEW)
     assert store.verify() == ROWS + 1
@@ -234,7 +232,7 @@ def test_the_copy_of_an_old_folder_with_its_old_key_does_not_open_what_came_afte
         shutil.copy(tmp_path / "stolen before" / name, folder / name)
     thief = opened(folder, OLD)
     for hidden, row in thief._below.scan(b""):
-        with pytest.raises(OperationalError, match="cannot be opened"):
+        with pytest.raises(OperationalError, match="cannot be decrypted"):
             thief._opener.opened(hidden, row)
     thief.close()
 

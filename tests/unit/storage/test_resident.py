@@ -221,6 +221,6 @@ def test_a_damaged_account_hides_no_block(tmp_path: Path) -> None:
     store = open_store(tmp_path, [KEY])
     assert store.get(b"m/final") == b"1"
     for read in (lambda: store.get(ACCOUNT), lambda: list(store.scan(b"a")), store.verify):
-        with pytest.raises(OperationalError, match="cannot be opened"):
+        with pytest.raises(OperationalError, match="cannot be decrypted"):
             read()
     store.close()

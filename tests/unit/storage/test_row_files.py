@@ -79,6 +79,6 @@ def test_a_damaged_file_is_not_read(
         else:
             path.unlink()
     store = opened(tmp_path)
-    with pytest.raises(OperationalError, match=r"cannot be (opened|read)"):
+    with pytest.raises(OperationalError, match=r"cannot be decrypted|cannot read a page"):
         store.get(accounts[0])
     store.close()

@@ -161,7 +161,7 @@ def test_a_changed_byte_at_any_position_is_refused_and_the_record_is_named(tmp_p
     ]
     store = SealedStore(below, Keyring.open(tmp_path / "data", [OLD]), HEIGHT_TABLES)
     reads = (partial(store.get, name), store.verify, lambda: list(store.scan(b"r")))
-    named = f"record {hidden[1:].hex()} of table 'r' cannot be opened"
+    named = f"record {hidden[1:].hex()} of table 'r' cannot be decrypted"
     for bad in [*changed, *(row[:length] for length in range(len(row))), row + b"\0"]:
         below.write([{hidden: bad}])
         for read in reads:
@@ -183,7 +183,7 @@ def test_rows_that_were_swapped_or_copied_to_another_name_are_refused(tmp_path: 
         overwrite(tmp_path / "data", {**rows, one: rows[other], other: rows[one]})
         store = opened(tmp_path / "data")
         assert sum(_refuses(partial(store.get, name)) for name in names) == 2
-        with pytest.raises(OperationalError, match="belongs to another name"):
+        with pytest.raises(OperationalError, match="belongs to a different row key"):
             store.verify()
         store.close()
 
@@ -196,9 +196,9 @@ def test_a_row_under_a_wrong_name_is_refused_though_our_own_key_sealed_it(tmp_pa
     batch = store._sealer.sealed({names[1]: b"moved"})
     store._sealer._names = real
     store._below.write([batch])
-    with pytest.raises(OperationalError, match="holds another name"):
+    with pytest.raises(OperationalError, match="contains a different row key"):
         store.get(names[0])
-    with pytest.raises(OperationalError, match="holds another name"):
+    with pytest.raises(OperationalError, match="contains a different row key"):
         list(store.scan(b"a"))
     store.close()
 
@@ -228,7 +228,7 @@ def test_a_row_under_a_key_that_the_ring_does_not_hold_says_so(tmp_path: Path) -
         (tmp_path / "data" / name).unlink()
     Keyring.create(tmp_path / "data", OLD)
     store = opened(tmp_path / "data")
-    with pytest.raises(OperationalError, match="data key 1, which the keyring does not hold"):
+    with pytest.raises(OperationalError, match="data key 1 is not in the keyring"):
         store.verify()
     store.close()
 
@@ -359,9 +359,9 @@ def test_a_copied_machine_draws_other_salts(tmp_path: Path) -> None:
 @pytest.mark.control("PCI 3.7.4", "a data key encrypts no more rows than its bound")
 def test_a_key_never_serves_more_rows_than_its_bound() -> None:
     names = sealing.Names(bytes(32), frozenset())
-    with pytest.raises(InvariantError, match="too many rows"):
+    with pytest.raises(InvariantError, match="exceeds the safe limit"):
         sealing.Sealer(names, lambda: (1, bytes(32)), sealing.ROWS_PER_KEY_MAX + 1)
-    with pytest.raises(InvariantError, match="larger than a key"):
+    with pytest.raises(InvariantError, match="more rows than one data key"):
         sealing.Sealer(names, lambda: (1, bytes(32)), 2).sealed(
             {b"%d" % at: b"" for at in range(3)}
         )

@@ -51,7 +51,7 @@ def test_without_the_members_row_later_certificates_are_not_believed(lab: Epochs
     del rows[EPOCH_1]
     found = looked(lab, rows, Depth.HEADERS).findings
     assert found[0].key == EPOCH_1
-    assert any("the members of epoch 1 are not known here" in finding.what for finding in found)
+    assert any("the validator set of epoch 1 is unknown" in finding.what for finding in found)
 
 
 def test_it_is_rebuilt_across_the_change_whoever_gives_a_block(lab: Epochs) -> None:
@@ -76,5 +76,5 @@ def test_its_backup_proves_the_root_by_the_new_members(lab: Epochs, tmp_path: Pa
     taken(lab, made(lab, tmp_path / "whole", stored(lab)))
     rows = stored(lab)
     del rows[EPOCH_1]
-    with pytest.raises(OperationalError, match="does not hold"):
+    with pytest.raises(OperationalError, match="failed verification"):
         taken(lab, made(lab, tmp_path / "without", rows))

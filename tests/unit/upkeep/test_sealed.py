@@ -67,7 +67,7 @@ def test_it_is_verified_with_a_scratch_that_nobody_can_read(lab: Lab, tmp_path: 
     assert report.exit_code == EXIT_SOUND
     assert (folder / "scratch" / "ledger").is_dir()
     assert in_clear(folder, bytes(lab.root(1))) == []
-    with pytest.raises(OperationalError, match=r"is sealed: name its node's configuration"):
+    with pytest.raises(OperationalError, match=r"is encrypted: use --config"):
         open_ledger(folder, (), held)
     held.release()
 
@@ -103,7 +103,7 @@ def test_its_backup_is_sealed_too_and_restored_under_another_nodes_key(
     assert sorted(rows) == ledger_rows(stored(lab))
     backup, again = made(lab, tmp_path / "backup", dict(rows), OTHER), tmp_path / "again"
     assert in_clear(backup, bytes(lab.root(1))) == []
-    with pytest.raises(OperationalError, match=f"rows-000000.seg is sealed under the key with the id {OTHER.id}"):  # fmt: skip
+    with pytest.raises(OperationalError, match=f"rows-000000.seg is encrypted with the key with the id {OTHER.id}"):  # fmt: skip
         restore(backup, again, lab.genesis, keys=[KEY], check_vote=lab.keys.verify)
     restore(backup, again, lab.genesis, keys=[KEY], opens=[OTHER], check_vote=lab.keys.verify)
     assert sorted(rows_in(again).items()) == ledger_rows(stored(lab))
@@ -126,4 +126,4 @@ def test_a_member_whose_keyring_is_damaged_hears_one_instruction(lab: Lab, tmp_p
     node = Node(folder, lab.genesis, True, lab.box(0).guard.read(), keys=[KEY])
     with pytest.raises(KeyringDamaged) as raised:
         asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
-    assert str(raised.value).count("from a copy") == 1
+    assert str(raised.value).count("from a backup") == 1

@@ -29,7 +29,7 @@ def test_a_file_opens_with_its_key_among_others_and_shows_nothing_without() -> N
     assert b"known text" not in data
     assert open_segment(PATH, data, [OLD, NEW]) == PLAIN
     for keys, have in (((), ""), ((OLD,), f"; key 1 has the id {OLD.id}")):
-        with pytest.raises(OperationalError, match=f"the id {NEW.id}: name that key with --key{have}$"):  # fmt: skip
+        with pytest.raises(OperationalError, match=f"the id {NEW.id}: specify that key with --key{have}$"):  # fmt: skip
             open_segment(PATH, data, keys)
 
 
@@ -41,9 +41,11 @@ def test_every_file_has_a_data_key_of_its_own() -> None:
 def test_a_file_in_which_any_byte_was_changed_or_cut_does_not_open() -> None:
     data = seal(PATH.name, PLAIN, OLD)
     for at in range(len(segment_files.SEALED), len(data)):
-        refused(data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :], "was changed or cut")
-        refused(data[:at], "was changed or cut")
-    refused(data + b"\0", "was changed or cut")
+        refused(
+            data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :], "was changed, truncated"
+        )
+        refused(data[:at], "was changed, truncated")
+    refused(data + b"\0", "was changed, truncated")
 
 
 def test_a_heading_that_was_changed_makes_it_no_segment_at_all() -> None:
@@ -56,7 +58,7 @@ def test_a_heading_that_was_changed_makes_it_no_segment_at_all() -> None:
 
 def test_a_file_in_another_ones_place_does_not_open() -> None:
     other = PATH.with_name("blocks-0000000000000003-0000000000000004.seg")
-    refused(seal(PATH.name, PLAIN, OLD), "bears another file's name", other)
+    refused(seal(PATH.name, PLAIN, OLD), "or renamed", other)
 
 
 def test_a_file_in_clear_is_read_as_it_is() -> None:

@@ -103,7 +103,7 @@ def test_a_key_file_that_is_not_one_is_refused(tmp_path: Path, text: str) -> Non
     with pytest.raises(OperationalError, match=r"checkpoint\.key"):
         FileCheckpointSigner(path)
     path.chmod(0o640)
-    with pytest.raises(OperationalError, match="may be read by others"):
+    with pytest.raises(OperationalError, match="accessible to other users"):
         FileCheckpointSigner(path)
 
 

@@ -168,14 +168,14 @@ async def test_a_read_only_server_is_named_as_such(server: Server) -> None:
     url = server.new_database()
     server.sql(f"alter database books_{server.databases} set default_transaction_read_only = on")
     database = open_database(url)
-    with pytest.raises(OperationalError, match="read-only, as a replica is"):
+    with pytest.raises(OperationalError, match="read-only and may be a replica"):
         await database.write(sql, "create table notes (number integer)")
     await database.close()
 
 
 async def test_a_database_that_does_not_exist_is_named_as_such(server: Server) -> None:
     database = open_database(server.new_database().replace("/books_", "/other_"))
-    with pytest.raises(OperationalError, match="no such database"):
+    with pytest.raises(OperationalError, match="database does not exist"):
         await database.read(sql, "select 1")
     await database.close()
 
@@ -185,7 +185,7 @@ async def test_a_full_disk_loses_nothing(tmp_path: Path) -> None:
     await database.write(sql, "create table notes (words text)")
     await database.write(sql, "insert into notes values ('first')")
     await database.write(sql, "PRAGMA max_page_count = 10")
-    with pytest.raises(OperationalError, match="disk of the books is full"):
+    with pytest.raises(OperationalError, match="disk is full"):
         await database.write(sql, "insert into notes values (zeroblob(100000))")
     await database.write(sql, "PRAGMA max_page_count = 10000")
     await database.write(sql, "insert into notes values ('second')")
@@ -264,7 +264,7 @@ def test_a_url_that_is_none_is_refused_without_its_password(url: str) -> None:
 async def test_a_file_that_is_no_database_is_named_as_such(tmp_path: Path) -> None:
     (tmp_path / "books.sqlite").write_text("a letter to the bank, " * 100)
     database = SqliteDatabase(tmp_path / "books.sqlite")
-    with pytest.raises(OperationalError, match="not a database of the books"):
+    with pytest.raises(OperationalError, match="not a books database"):
         await database.write(sql, "select 1")
     await database.close()
 

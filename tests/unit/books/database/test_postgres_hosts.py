@@ -58,7 +58,7 @@ async def test_a_server_is_found_behind_others_that_are_down(server: Server) -> 
 async def test_while_no_server_is_what_is_wanted_the_books_wait_for_one(server: Server) -> None:
     url = server.new_database().replace("host=", f"host={server.folder}/down,")
     database = open_database(url + "&target_session_attrs=standby")
-    with pytest.raises(OperationalError, match="go on by themselves"):
+    with pytest.raises(OperationalError, match="will resume automatically"):
         await database.write(one)
     await database.close()
 

@@ -75,7 +75,7 @@ async def test_an_analyst_reads_the_views_and_nothing_else_also_after_a_rebuild(
     await rebuild(database, town.town.genesis, lambda height, goal: None, left_s=0)
     assert await analyst.read(rows, "SELECT count(*) FROM v1_payments") == count
     for table in ("payments_2", "records", "webhooks"):
-        with pytest.raises(Exception, match="may not do this"):
+        with pytest.raises(Exception, match="lacks the required privileges"):
             await analyst.read(rows, f"SELECT count(*) FROM {table}")
     await analyst.close()
     await database.close()

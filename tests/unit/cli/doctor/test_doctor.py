@@ -90,7 +90,7 @@ def test_a_configuration_that_cannot_be_read_is_said_at_once(tmp_path: Path) -> 
     (tmp_path / "node.toml").write_text("id = ")
     done = CliRunner().invoke(app, ["doctor", "--config", str(tmp_path / "node.toml")])
     assert done.exit_code == 1
-    assert "is not TOML" in done.output
+    assert "is not valid TOML" in done.output
 
 
 def test_a_machine_without_a_configuration_is_looked_at_alone() -> None:

@@ -234,16 +234,16 @@ def test_a_forged_ledger_with_a_fitting_manifest_fails_at_the_certificate(
     lab: Lab, tmp_path: Path
 ) -> None:
     rows = stored(lab)
-    with pytest.raises(OperationalError, match="do not give the certified state root"):
+    with pytest.raises(OperationalError, match="do not match the certified state root"):
         taken(lab, forged(lab, tmp_path / "richer", richer(rows)))
-    with pytest.raises(OperationalError, match="its certificate is of another block"):
+    with pytest.raises(OperationalError, match="its certificate is for another block"):
         taken(lab, forged(lab, tmp_path / "result", other_result(rows)))
     spent = min(key for key in rows if key.startswith(schema.TAKEN))
     forgotten = {key: rows[key] for key in rows if key != spent}
-    with pytest.raises(OperationalError, match="has no row"):
+    with pytest.raises(OperationalError, match="has no index row"):
         taken(lab, forged(lab, tmp_path / "spent", forgotten))
     twice = {**rows, schema.TAKEN + bytes(52): rows[spent]}
-    with pytest.raises(OperationalError, match="1 rows more than there are transactions"):
+    with pytest.raises(OperationalError, match="1 more rows than there are transactions"):
         taken(lab, forged(lab, tmp_path / "twice", twice))
 
 
@@ -271,7 +271,7 @@ def test_a_manifest_cannot_name_files_elsewhere(lab: Lab, tmp_path: Path) -> Non
     outside = replace(manifest.files[1], name="../../rows-000000.seg")
     bad = sealed(replace(manifest, files=(manifest.files[0], outside)))
     (folder / MANIFEST).write_bytes(encoded(bad))
-    with pytest.raises(OperationalError, match="lists other files"):
+    with pytest.raises(OperationalError, match="invalid list of backup files"):
         read_manifest(folder)
 
 
@@ -287,7 +287,7 @@ def test_promises_are_not_let_in_by_a_backup(lab: Lab, tmp_path: Path) -> None:
     rows = stored(lab)
     writer.add(sorted(pair for pair in rows.items() if pair[0] != schema.ENGINE))
     writer.finish()
-    with pytest.raises(OperationalError, match="of a table that no backup holds"):
+    with pytest.raises(OperationalError, match="not allowed in a backup"):
         taken(lab, folder)
 
 
@@ -300,10 +300,10 @@ def test_an_interrupted_backup_is_none_and_its_folder_may_be_used_again(
     rows = ledger_rows(stored(lab))
     begun = BackupWriter(tmp_path / "b", lab.genesis)
     begun.add(rows[:3])
-    with pytest.raises(OperationalError, match="was the backup interrupted"):
+    with pytest.raises(OperationalError, match="may have been interrupted"):
         read_manifest(tmp_path / "b")
     taken(lab, made(lab, tmp_path / "b", stored(lab)))
-    with pytest.raises(OperationalError, match="holds a backup already"):
+    with pytest.raises(OperationalError, match="already contains a backup"):
         BackupWriter(tmp_path / "b", lab.genesis)
     (tmp_path / "c").mkdir()
     (tmp_path / "c" / "letter.txt").write_text("dear all")
@@ -324,7 +324,7 @@ def test_rows_that_do_not_end_with_the_last_block_make_no_backup(lab: Lab, tmp_p
     writer = BackupWriter(tmp_path / "b", lab.genesis)
     last = schema.at_height(schema.BLOCK, 7)
     writer.add(pair for pair in ledger_rows(stored(lab)) if pair[0] != last)
-    with pytest.raises(OperationalError, match="verify it first"):
+    with pytest.raises(OperationalError, match="ledger verify` first"):
         writer.finish()
     assert not (tmp_path / "b" / MANIFEST).exists()
 
@@ -373,7 +373,7 @@ def test_an_answer_that_was_cut_or_changed_anywhere_is_no_backup(lab: Lab) -> No
             list(heard(whole[:at], 4096))
         with pytest.raises(OperationalError):
             list(heard(with_byte(whole, at, 0x40), 4096))
-    with pytest.raises(OperationalError, match="goes on after its end"):
+    with pytest.raises(OperationalError, match="extra data after the end marker"):
         list(heard(whole + b"\x00", 10**6))
 
 
@@ -398,7 +398,7 @@ def test_what_is_restored_is_the_ledger(
 
 def test_a_refused_backup_leaves_nothing_behind(lab: Lab, tmp_path: Path) -> None:
     bad = forged(lab, tmp_path / "bad", richer(stored(lab)))
-    with pytest.raises(OperationalError, match="does not hold"):
+    with pytest.raises(OperationalError, match="failed verification"):
         put_back(lab, bad, tmp_path / "data")
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["in-use"]
 
@@ -508,5 +508,5 @@ def test_the_manifest_has_one_spelling(backup: Path) -> None:
     (backup.parent / "spelled").mkdir(exist_ok=True)
     for other in (data.replace(b"  ", b" "), data + b" ", data.rstrip(b"\n")):
         (backup.parent / "spelled" / MANIFEST).write_bytes(other)
-        with pytest.raises(OperationalError, match="one spelling"):
+        with pytest.raises(OperationalError, match="not in canonical form"):
             read_manifest(backup.parent / "spelled")

@@ -39,7 +39,7 @@ def test_its_backup_proves_the_root_and_says_where_transactions_begin(
 ) -> None:
     taken(lab, made(lab, tmp_path / "backup", rows))
     without = {key: value for key, value in rows.items() if key != schema.WHOLE_FROM}
-    with pytest.raises(OperationalError, match="transactions of it are missing"):
+    with pytest.raises(OperationalError, match="some of its transactions are missing"):
         taken(lab, made(lab, tmp_path / "without", without))
 
 
@@ -49,13 +49,13 @@ def test_transactions_that_are_lost_are_not_taken_for_a_snapshot(
     """The row says from where on blocks are whole; below it only what took no id must be there."""
     bare = {**stored(lab), **{key: rows[key] for key in table(rows, schema.BLOCK)}}
     found = looked(lab, bare, Depth.MERKLE).findings
-    assert {each.what for each in found} == {"transactions of it are missing"}
+    assert {each.what for each in found} == {"some of its transactions are missing"}
     for key, value in table(rows, schema.BLOCK).items():
         record = BLOCK_RECORD.decode(value)
         if any(record.bodies):
             blank = replace(record, bodies=(b"",) * len(record.bodies))
             found = looked(lab, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
-            assert [each.what for each in found] == ["a transaction that took no id is missing"]
+            assert [each.what for each in found] == ["a transaction that used no id is missing"]
             break
     else:
         pytest.fail("nothing was consumed by its body alone")
@@ -147,4 +147,7 @@ def test_a_false_set_of_members_is_refused_and_its_giver_named() -> None:
     equals_executed(lab, store)
     assert set(attempt.dropped) <= {NodeId(2), NodeId(3)}
     assert attempt.dropped
-    assert all("the block names other members" in why for why in attempt.dropped.values())
+    assert all(
+        "the validator set does not match the digest in the block" in why
+        for why in attempt.dropped.values()
+    )

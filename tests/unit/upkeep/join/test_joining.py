@@ -368,7 +368,7 @@ def test_what_an_earlier_call_left_damaged_is_thrown_away(lab: Lab, tmp_path: Pa
         folder = tmp_path / str(len(list(tmp_path.iterdir())))
         on_disk(folder / "join", rows)
         members = Members(lab)
-        with pytest.raises(OperationalError, match="thrown away: run it again"):
+        with pytest.raises(OperationalError, match="discarded: run the command again"):
             asyncio.run(join(folder, lab.genesis, members, check_vote=lab.keys.verify))
         done = asyncio.run(join(folder, lab.genesis, members, check_vote=lab.keys.verify))
         assert done is not None
@@ -384,6 +384,6 @@ def test_where_nobody_has_a_block_the_node_begins_at_genesis(tmp_path: Path) -> 
 
 def test_without_a_member_it_says_so_and_keeps_what_it_has(lab: Lab) -> None:
     nobody = Members(lab, ())
-    with pytest.raises(OperationalError, match="What was fetched is kept"):
+    with pytest.raises(OperationalError, match="Progress has been saved"):
         asyncio.run(joining(lab, MemoryStore(), nobody).run())
     assert FAILURES_MAX > 1

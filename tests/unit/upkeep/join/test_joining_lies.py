@@ -122,7 +122,9 @@ def test_a_lying_member_is_named_and_another_one_is_asked(lab: Lab, lie: str) ->
 @pytest.mark.parametrize("lie", LIES)
 def test_with_liars_alone_nothing_is_put_in_place(lab: Lab, lie: str, tmp_path: Path) -> None:
     members = Members(lab, (0,), m0=LIES[lie])
-    with pytest.raises(OperationalError, match="no member gives the rest of the snapshot now"):
+    with pytest.raises(
+        OperationalError, match="no validator can currently supply the rest of the snapshot"
+    ):
         asyncio.run(join(tmp_path, lab.genesis, members, check_vote=lab.keys.verify))
     assert not (tmp_path / "ledger").exists()
     assert "`--join`" in (unfinished(tmp_path) or "")
@@ -158,7 +160,7 @@ def test_a_silent_member_keeps_nobody_out(lab: Lab, silence: str) -> None:
 
 def test_a_silent_member_is_no_word_that_there_are_no_blocks(lab: Lab) -> None:
     """With the others out of reach, nobody begins at genesis because one says nothing."""
-    with pytest.raises(OperationalError, match="no member gives"):
+    with pytest.raises(OperationalError, match="no validator can currently supply"):
         joined(lab, Members(lab, (0,), m0=SILENCES["it says nothing"]))
 
 

@@ -105,7 +105,7 @@ def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(l
 
     store, _ = joined(lab, Members(lab, (0, 1, 2), _1=lying))
     assert first_of(store) == ledger.first < late.first
-    with pytest.raises(OperationalError, match=r"member 1: it begins .* which is too late"):
+    with pytest.raises(OperationalError, match=r"validator 1: the snapshot starts .* too late"):
         joined(lab, Members(lab, (1,), _1=lying))
 
 
@@ -204,6 +204,6 @@ def test_who_is_overtaken_by_pruning_begins_anew(
                 forget(lab, node, tmp_path)
         return answer
 
-    with pytest.raises(Damaged, match="no blocks below"):
+    with pytest.raises(Damaged, match="no longer have blocks below"):
         joined(lab, Members(lab, (0, 1, 2), _0=pruning, _1=pruning, _2=pruning))
     joined(lab, Members(lab))

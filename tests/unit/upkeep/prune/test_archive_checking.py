@@ -59,7 +59,7 @@ def test_every_damaged_file_and_every_gap_is_named(lab: Lab, tmp_path: Path, alo
     named = [fault for fault in report.faults if "blocks-" in fault]
     assert len(named) == 2
     assert all(any(str(files[at].path) in fault for fault in named) for at in (1, 4))
-    gaps = [fault for fault in report.faults if "in no file" in fault]
+    gaps = [fault for fault in report.faults if "not in any readable file" in fault]
     assert len(gaps) == 2 - (len(files) == 5)
     assert report.first == files[0].first
 
@@ -72,7 +72,7 @@ def test_a_ledger_that_does_not_meet_its_archive_is_told_so(lab: Lab, tmp_path: 
     report = seen(lab, archive, store)
     [gap] = report.faults
     assert str(top.last) in gap
-    assert "in no file" in gap
+    assert "not in any readable file" in gap
     assert report.first == 0
 
 

@@ -212,7 +212,7 @@ def test_every_byte_of_an_archive_counts(lab: Lab, tmp_path: Path, keys: Keys) -
     first.write_bytes(good)
     path.write_bytes(swapped)
     for sentence in back(lab, MemoryStore(rows), Archive(tmp_path, keys)).lacking[:2]:
-        assert re.search("other blocks than its name says|another file's name", sentence)
+        assert re.search("do not match the range in its name|renamed", sentence)
 
 
 def test_a_damaged_block_is_not_archived(lab: Lab, tmp_path: Path) -> None:
@@ -322,7 +322,7 @@ def test_blocks_whose_transactions_were_never_here_come_back_as_they_were(
     assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
     again = back(lab, store, Archive(tmp_path))
     assert again.first == 1
-    assert "here without their transactions" in again.lacking[0]
+    assert "stored without transactions" in again.lacking[0]
     for letter in (schema.BLOCK, schema.LINK, schema.TAKEN, schema.REJECTED):
         assert table(store.snapshot(), letter) == table(before, letter)
 
@@ -361,4 +361,6 @@ def test_compared_with_a_whole_one_it_is_the_same_from_its_horizon_on(
     assert horizon is not None
     moved = HORIZON.encode(replace(horizon, header=replace(horizon.header, proposer=3)))
     strange = StoredSide("d", MemoryStore({**store.snapshot(), schema.HORIZON: moved}))
-    assert compare(whole, strange, lab.genesis).sentence.startswith("they part at block")
+    assert compare(whole, strange, lab.genesis).sentence.startswith(
+        "the ledgers diverge at or below block"
+    )

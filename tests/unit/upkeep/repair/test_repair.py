@@ -136,7 +136,8 @@ def test_a_missing_block_that_no_peer_has_stops_the_repair_and_it_goes_on_later(
 ) -> None:
     folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
     with pytest.raises(
-        OperationalError, match="block 4, or one up to its certificate, is damaged or missing here"
+        OperationalError,
+        match="block 4, or a later block needed for its certificate, is damaged or missing",
     ):
         mended(lab, folder, None)
     assert block_key(5) in rows_in(folder)
@@ -231,7 +232,7 @@ def test_a_damaged_block_above_the_final_height_is_a_damaged_promise(
 ) -> None:
     key, block = pending_above(lab, rows)
     folder = on_disk(tmp_path, {**rows, key: with_byte(block, 40)})
-    with pytest.raises(Forgotten, match="kept before a vote, is damaged"):
+    with pytest.raises(Forgotten, match="stored before a vote, is damaged"):
         mended(lab, folder, None, rebuild=True)
 
 

@@ -147,7 +147,7 @@ def test_with_nobody_to_ask_the_archive_is_executed(lab: Lab, tmp_path: Path) ->
         async def members(self) -> list[NodeId]:
             return []
 
-    with pytest.raises(OperationalError, match="no member gives the rest"):
+    with pytest.raises(OperationalError, match="no validator can currently supply the rest"):
         mended(lab, on_disk(tmp_path / "without", damaged), None, Nobody(lab))
     folder = on_disk(tmp_path / "data", damaged)
     assert mended(lab, folder, archive, Nobody(lab)).rebuilt
@@ -190,7 +190,7 @@ def test_who_joins_anew_joins_on_to_its_archive_of_before(lab: Lab, tmp_path: Pa
     assert done.first == 1
     last = lab.core(0).ledger.height
     [sentence] = done.lacking
-    assert re.match(rf"blocks \d+ to {last} are here without their transactions", sentence)
+    assert re.match(rf"blocks \d+ to {last} are stored without transactions", sentence)
     assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
 
 
@@ -219,7 +219,7 @@ def test_every_gap_and_every_file_that_cannot_be_read_is_named(lab: Lab, tmp_pat
     assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
     damaged, gap = done.lacking
     assert str(rotten.path) in damaged
-    assert f"blocks {below.last + 1} to {missing.last} are in no file" in gap
+    assert f"blocks {below.last + 1} to {missing.last} are not in any readable file" in gap
 
 
 # -- whatever goes wrong meanwhile -------------------------------------------------------------------------------------
@@ -331,7 +331,7 @@ def test_an_archive_that_nobody_joins_on_to_any_more_keeps_nobody_out(tmp_path: 
     assert asyncio.run(work) is not None
     _, done = back(lab, rows_in(tmp_path / "data"), archive)
     assert [
-        f"blocks 3 to {lab.core(0).ledger.first - 1} are in no file" in each
+        f"blocks 3 to {lab.core(0).ledger.first - 1} are not in any readable file" in each
         for each in done.lacking
     ] == [True]
 

@@ -138,5 +138,5 @@ def test_a_height_that_was_ordered_twice_names_who_signed_both(lab: Lab) -> None
 def test_a_ledger_with_a_hole_cannot_be_compared(lab: Lab) -> None:
     rows = stored(lab)
     without = {key: rows[key] for key in rows if key != schema.at_height(schema.LINK, 7)}
-    with pytest.raises(OperationalError, match="the link of height 7 is missing"):
+    with pytest.raises(OperationalError, match="the block hash for height 7 is missing"):
         compared(lab, without, rows)

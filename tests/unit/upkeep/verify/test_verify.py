@@ -110,7 +110,7 @@ def test_a_missing_row_a_surplus_row_and_two_swapped_rows_are_named(
 def test_a_row_of_no_table_is_named(lab: Lab, rows: dict[bytes, bytes]) -> None:
     report = looked(lab, {**rows, b"Zebra": b"1"}, Depth.RECORDS)
     assert [finding.sentence() for finding in report.findings] == [
-        "unknown 5a65627261: this release knows no such table"
+        "unknown 5a65627261: belongs to a table unknown to this release"
     ]
 
 
@@ -125,7 +125,7 @@ def test_a_damaged_promise_is_named(lab: Lab, rows: dict[bytes, bytes]) -> None:
     ]
     batch = schema.BATCH + bytes(32)
     report = looked(lab, {**rows, batch: _encode([b"transaction"])}, Depth.RECORDS)
-    assert "not those that its key names" in report.findings[0].sentence()
+    assert "do not match the digest in its key" in report.findings[0].sentence()
 
 
 # -- what only the chain tells -----------------------------------------------------------------------------------------
@@ -169,12 +169,12 @@ def unknown_epoch(record: BlockRecord) -> BlockRecord:
 @pytest.mark.parametrize(
     ("change", "what"),
     [
-        (other_time, "its certificate is of another block"),
-        (other_result, "its certificate is of another block"),
+        (other_time, "its certificate is for another block"),
+        (other_result, "its certificate is for another block"),
         (fewer_votes, "fewer votes than a quorum"),
         (forged_vote, "is not genuine"),
-        (prepares, "votes to prepare"),
-        (unknown_epoch, "its certificate is of epoch 7"),
+        (prepares, "prepare votes instead of commit votes"),
+        (unknown_epoch, "its certificate is for the wrong epoch, 7"),
     ],
 )
 def test_a_block_that_no_quorum_certified_is_told_from_one_that_it_did(
@@ -210,7 +210,7 @@ def test_a_block_that_is_certified_and_executes_differently_here_is_a_divergence
     assert report.exit_code == EXIT_DIVERGED
     [finding] = report.findings
     assert finding.height == 3
-    assert "our execution differs from transaction 0 on" in finding.what
+    assert "re-execution differs from transaction 0 on" in finding.what
 
 
 def test_findings_are_bounded_and_the_rest_is_counted(
@@ -233,12 +233,12 @@ def test_blocks_that_one_later_certificate_covers_are_sound_and_a_wrong_one_is_n
     report = looked(lab, wrong, Depth.HEADERS)
     [finding] = report.findings
     assert finding.height == 4
-    assert "its certificate does not hold" in finding.what
+    assert "its certificate is invalid" in finding.what
     beyond = replace(above, height=99, link=Link(bytes(32)))
     report = looked(
         lab, with_record(rows, 7, replace(record_at(rows, 7), certificate=beyond)), Depth.HEADERS
     )
-    assert "above all" in report.findings[0].what
+    assert "above the last final block" in report.findings[0].what
 
 
 def test_a_block_may_bear_its_childs_certificate_where_the_child_bears_another(

@@ -67,4 +67,4 @@ def test_a_spoilt_row_is_named_by_its_window(
 def test_a_row_that_no_window_has_is_nobodys(lab: Lab, rows: dict[bytes, bytes]) -> None:
     rows[consumed_row(starts(rows)[0], 9)] = bytes(ENTRY_BYTES)
     (finding,) = looked(lab, rows, Depth.MERKLE).findings
-    assert "1 rows more" in finding.sentence()
+    assert "1 rows that belong to no expiry window" in finding.sentence()
