@@ -24,17 +24,21 @@ PAGE: Final = ROOT / "docs" / "evidence" / "controls.md"
 CATALOGUE: Final = ROOT / "scripts" / "controls.toml"
 
 HEAD: Final = """\
-# What an auditor asks
+# Compliance controls
 
-Each control leads to the tests that show how the software answers it, and to the command that shows it on a running system. To run the tests of one control, or of a whole chapter:
+This page maps each control to the tests that demonstrate it and, where there is one, to a command
+that demonstrates it on a running system. To run the tests for one control or a whole chapter:
 
 ```sh
 ./scripts/controls "PCI 8.2.5"          # or "PCI 8", "GDPR 32", "AML R01"
-./scripts/controls --services "PCI 8"   # with those that need real servers beside the network, which it installs
+./scripts/controls --services "PCI 8"   # also install real servers and run the tests that need them
 ```
 
-What software cannot answer, or not alone, stands below each table with who has to. The descriptions are ours, and shorter than the texts that bind you.
-`./scripts/controls` without a name writes this page anew, from marks in the tests and `scripts/controls.toml`.
+Controls that software cannot satisfy alone are listed below each table, with the responsible party.
+The requirements are paraphrased; the official texts are binding.
+
+Running `./scripts/controls` without arguments regenerates this page from the markers in the tests
+and `scripts/controls.toml`.
 """
 
 
@@ -87,9 +91,9 @@ def page() -> str:
                     f"control {name} {number} has no test, command or responsible party"
                 )
         parts.append(
-            f"## {chapter['title']}\n\n{chapter['about']}\n\n| control | asks that | shown by |\n|---|---|---|\n"
+            f"## {chapter['title']}\n\n{chapter['about']}\n\n| Control | Requirement | Evidence |\n|---|---|---|\n"
             + "\n".join(rows)
-            + "\n\n**For people:**\n\n| control | asks that | who |\n|---|---|---|\n"
+            + "\n\n**Your responsibilities:**\n\n| Control | Requirement | Responsible |\n|---|---|---|\n"
             + "\n".join(people)
             + "\n"
         )

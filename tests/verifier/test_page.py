@@ -116,7 +116,7 @@ def test_a_dropped_receipt_is_verified_check_by_check_without_a_connection(
     assert sentences == case["expect"]["sentences"]
     assert items.locator(".mark").all_inner_texts() == ["ok"] * len(sentences)
     facts = tab.locator("#facts").inner_text().splitlines()
-    assert "BFT: false only if at least a third of the members signed something false" in facts
+    assert "BFT: reliable unless at least a third of the validators signed something false" in facts
     signed = json.loads(file_of(case))["transaction"]
     paid = format_amount(int(signed["amount_minor"]), 2)
     assert facts[:4] == ["amount", f"{paid} {signed['asset']}", "creditor", signed["creditor"]]
@@ -151,7 +151,7 @@ def test_a_payment_that_was_never_ordered_is_proven_so(opened: tuple[Page, Seen]
     assert said(tab) == "VERIFIED, assurance BFT: never ordered, and never can be"
     last = tab.locator("#checks li").last.inner_text()
     assert "the digest is absent: it would sort between entries 1 and 2 of 5" in last
-    assert "no room for the payment" in last
+    assert "the payment would fall between two adjacent ones" in last
     line = msgspec.json.format(FORMATS["absence"]["file"].encode(), indent=-1)
     drop(tab, "receipt", line)  # as the command, which takes a receipt on one line and no absence
     expect(tab.locator("#verdict")).to_contain_text(

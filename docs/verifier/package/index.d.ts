@@ -1,24 +1,24 @@
-/** What became of a payment; its receipt has been verified against the genesis file. */
+/** The final outcome of a payment. Its receipt has been verified against the genesis file. */
 export interface Outcome {
   status: "SETTLED" | "REJECTED" | "EXPIRED";
   final: true;
-  /** Why it did not settle, such as INSUFFICIENT_FUNDS. */
+  /** The reason code if the payment did not settle, such as INSUFFICIENT_FUNDS. */
   reason: string | null;
   payer: string;
   payee: string;
-  /** Text such as "12.50". */
+  /** A decimal string such as "12.50". */
   amount: string;
   /** What the payee received: zero unless the payment settled. */
   moved: string;
   asset: string;
-  /** Block and index, such as 48210-17. */
+  /** The block height and the index in that block, such as 48210-17. */
   place: string;
   id: string;
   /** Identifies the signed payment, for example in `tallystick waiting deny DIGEST`. */
   digest: string;
-  /** True: it had ended before this call, which paid nothing. */
+  /** True if an earlier call made this payment, so this call paid nothing. */
   before: boolean;
-  /** A file that `tallystick receipt verify` takes. */
+  /** The contents of the receipt file, as `tallystick receipt verify` accepts it. */
   receipt: string;
 }
 
@@ -46,12 +46,12 @@ export interface Signer {
 }
 
 export interface PaymentRequest {
-  /** Who asks, and the bank that has signed so. */
+  /** The payee's name, as signed by the bank named in `bank`. */
   name: string;
   bank: string;
   payee: string;
   asset: string;
-  /** 0n: as much as the payer likes. */
+  /** The amount in minor units, or 0n if the payer chooses the amount. */
   amountMinor: bigint;
   several: boolean;
   untilMs: number;
@@ -72,32 +72,41 @@ export class Network {
   waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<Outcome>;
   /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
   cancel(payment: Outcome | Interim | string): Promise<Outcome>;
-  /** Checked against the keys that the payee's bank has today: show this before you pay. */
+  /**
+   * Verifies a request against the current keys of the payee's bank. Show the result before paying.
+   */
   confirmRequest(text: string): Promise<PaymentRequest>;
-  /** Offline, by the bank's keys of genesis, which it may have replaced since. */
+  /**
+   * Verifies a request offline against the bank's genesis keys, which may have been replaced since.
+   */
   readRequest(text: string): PaymentRequest;
 }
 
-/** Nothing was paid by this call; `code` is stable. */
+/** The call was refused and paid nothing. `code` is a stable error code. */
 export class Refused extends Error {
   code: string;
   detail: string;
-  /** As `OutcomeUnknown` has it: to try again, pass it on. */
+  /** The idempotency key, as in `OutcomeUnknown`. Pass it when you retry. */
   id?: string;
 }
 
-/** It may have been paid, or may be yet: call the same again with `{ id: error.id }`, and never pay in another way instead. */
+/**
+ * The payment may have settled, or may still settle. Repeat the same call with `{ id: error.id }`.
+ * Never pay by another method instead.
+ */
 export class OutcomeUnknown extends Error {
-  /** The id that the call was given, or has drawn. A request that is paid once has none, and needs none. */
+  /** The idempotency key that was passed or generated. Single-use requests do not need one. */
   id?: string;
 }
 
-/** In Node: the network's folder, and whose keystore and token lie in it. */
+/** Connects from Node, using a network directory and the keystore and token of the user `as`. */
 export function open(
   folder: string,
   who?: { as?: string; keystore?: string; password?: string; secret?: string; signer?: Signer; token?: string; account?: string | null },
 ): Promise<Network>;
-/** In a browser: the genesis file's text, and addresses whose certificates the browser trusts. */
+/**
+ * Connects from a browser, using the genesis file and URLs whose certificates the browser trusts.
+ */
 export function open(options: {
   genesis: string | Uint8Array;
   nodes: string[];
@@ -109,7 +118,7 @@ export function open(options: {
   account?: string | null;
 }): Promise<Network>;
 
-/** The verdict on a receipt, an absence or a record, offline. */
+/** Verifies a receipt, a non-inclusion proof or a state record offline. */
 export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
   /** The proof verifies and its result is final. A rejected payment is ok; a held one is not. */
   ok: boolean;

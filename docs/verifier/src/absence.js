@@ -1,7 +1,9 @@
-// Proof of non-settlement: a payment was never ordered by authority of its account, and never can be (docs/formats.md, "Absences").
+// Verifies a non-inclusion proof: a payment was never ordered with its account's authorization, and
+// never can be (docs/formats.md, "Absences").
 //
-// Its digest covers its deadline, so it could stand in the window of that deadline only. The certified state says that this
-// window is closed and what it holds; two neighbours in it leave no room where the payment would be.
+// The payment's digest covers its deadline, so it could appear only in that deadline's expiry
+// window. The certified state shows that this window is closed and commits to its entries. Two
+// adjacent entries show that the payment is not among them.
 
 import { ascii, bigEndian, compare, concat, equal, toHex } from "./bytes.js";
 import { digestOf } from "./eip712.js";
@@ -12,7 +14,7 @@ import { CLOSED_WINDOW, WINDOWS_MARK } from "./shapes.js";
 import { holds } from "./state.js";
 
 const AUTHORISED = Uint8Array.of(1);
-/** account ‖ id ‖ digest: the beginning of an entry, and what an absence is about. */
+/** The length of account ‖ id ‖ digest, the prefix of an entry that identifies the payment. */
 const NAME_BYTES = 84;
 
 export function absenceSteps(absence, network) {
@@ -24,7 +26,8 @@ export function absenceSteps(absence, network) {
     ["identity", () => checkIdentity(transaction, digest, network)],
     ["closed", () => checkClosed(proof, root, start)],
     ["window", () => checkWindow(proof, root, start)],
-    // The smallest entry that would be the payer's own. Copies under a stranger's keys are smaller, and hide nothing.
+    // The smallest possible entry that the payer authorized. Copies signed with other keys sort
+    // before it, so they do not prevent the proof.
     ["absent", () => checkAbsent(proof, concat(transaction.account, transaction.id, digest, AUTHORISED))],
   ];
 }

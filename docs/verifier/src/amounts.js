@@ -1,4 +1,5 @@
-// Converts between decimal text and minor units. Amounts are never numbers, which would be rounded.
+// Converts between decimal strings and minor units. Amounts are never JavaScript numbers, which
+// could be rounded.
 
 import { Refused } from "./refused.js";
 import { decimalsOf } from "./values.js";
@@ -8,7 +9,7 @@ export function minorOf({ genesis }, amount, asset) {
   const places = decimalsOf(asset, genesis.assets);
   const found = typeof amount === "string" ? /^(0|[1-9][0-9]*)(?:\.([0-9]+))?$/.exec(amount) : null;
   const minor = found && (found[2] ?? "").length <= places ? BigInt(found[1] + (found[2] ?? "").padEnd(places, "0")) : 0n;
-  if (minor === 0n) throw new Refused("BAD_FIELD", `an amount is text such as "12.50", not ${amount}`);
+  if (minor === 0n) throw new Refused("BAD_FIELD", `amount must be a positive decimal string such as "12.50", not ${amount}`);
   return minor;
 }
 

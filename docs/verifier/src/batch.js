@@ -1,10 +1,11 @@
-// For tests: node reads one JSON line after the other and answers each with one line. No file, no network.
+// Test driver for Node. Reads one JSON command per line from stdin and writes one JSON line for
+// each. It does not access files or the network.
 //
-//   {"genesis": base64}                     the network that the next lines are about
-//   {"receipt": base64}                     its verdict
-//   {"receipt": base64, "flips": [[at, byte] …]}   the verdicts on copies with one byte changed
-//   {"vote" | "spend": [key, message, signature]}  in hex: whether the signature is genuine
-//   {"reasons": true}                       the table of reasons
+//   {"genesis": base64}                     selects the network for the following lines
+//   {"receipt": base64}                     verifies a proof
+//   {"receipt": base64, "flips": [[at, byte] …]}   verifies copies with one byte changed
+//   {"vote" | "spend": [key, message, signature]}  verifies a signature (all in hex)
+//   {"reasons": true}                       returns the table of reason codes
 
 import { createInterface } from "node:readline";
 
@@ -40,7 +41,7 @@ function flipped(receipt, flips) {
   });
 }
 
-/** Enough to compare: the code of a refusal, or the checks' names and the last sentence. */
+/** Summarizes a result for comparison: the error code, or the last check's name and message. */
 function short(verdict) {
   if (verdict.refused !== undefined) return verdict.refused.code;
   const last = verdict.checks.at(-1);

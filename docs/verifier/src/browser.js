@@ -1,4 +1,5 @@
-// The package's face in a browser: nodes are asked by `fetch`, at addresses whose certificates the browser trusts.
+// The npm package's entry point for browsers. It reaches the nodes with `fetch`, so the browser
+// must trust their certificates.
 
 import { Network } from "./network.js";
 
@@ -8,7 +9,10 @@ export { paymentVerdictOf as verdictOf } from "./verdict.js";
 
 const ANSWER_MS = 30_000;
 
-/** { genesis, nodes: [address], books: [address], token, secret or signer, account }: a way to the network for one payer. */
+/**
+ * Returns a `Network` client for one payer. The options are { genesis, nodes: [url], books: [url],
+ * token, secret or signer, account }.
+ */
 export async function open({ nodes, books = [], token, ...own }) {
   const way = (address) => asked(address, token);
   return new Network({ ...own, nodes: nodes.map(way), books: books.map(way) });

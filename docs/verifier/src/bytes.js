@@ -1,4 +1,5 @@
-// Bytes: hex, joining, big-endian integers, and the two hashes everything rests on (docs/formats.md, section 1).
+// Byte helpers: hex, concatenation, big-endian integers, and plain and tagged SHA-256
+// (docs/formats.md, section 1).
 
 import { sha256 } from "@noble/hashes/sha2.js";
 
@@ -10,7 +11,9 @@ export const ascii = (text) => Uint8Array.from(text, (letter) => letter.charCode
 export const utf8 = (text) => new TextEncoder().encode(text);
 export const toHex = (bytes) => Array.from(bytes, (byte) => HEX[byte]).join("");
 
-/** Lower- or upper-case hex, even in length, to bytes. Callers have checked the spelling. */
+/**
+ * Decodes hex in either case. The caller must have validated the characters and the even length.
+ */
 export function fromHex(text) {
   const bytes = new Uint8Array(text.length / 2);
   for (let at = 0; at < bytes.length; at++) bytes[at] = parseInt(text.slice(2 * at, 2 * at + 2), 16);
@@ -27,18 +30,21 @@ export function concat(...parts) {
   return joined;
 }
 
-/** A number or BigInt as `size` bytes, most significant first. */
+/** Encodes a number or BigInt as `size` big-endian bytes. */
 export function bigEndian(value, size) {
   const bytes = new Uint8Array(size);
   let rest = BigInt(value);
   for (let at = size - 1; at >= 0; at--, rest >>= 8n) bytes[at] = Number(rest & 0xffn);
-  if (rest !== 0n) throw new Error(`${value} does not fit ${size} bytes`);
+  if (rest !== 0n) throw new Error(`${value} does not fit in ${size} bytes`);
   return bytes;
 }
 
 export const littleEndianToInteger = (bytes) => BigInt(`0x${toHex(Uint8Array.from(bytes).reverse())}`);
 
-/** Bytes in lexicographic order: negative, zero or positive. */
+/**
+ * Compares byte strings lexicographically, and returns a negative number, zero or a positive
+ * number.
+ */
 export function compare(left, right) {
   for (let at = 0; at < Math.min(left.length, right.length); at++) {
     if (left[at] !== right[at]) return left[at] - right[at];
@@ -48,7 +54,7 @@ export function compare(left, right) {
 
 export const equal = (left, right) => compare(left, right) === 0;
 
-/** H("tallystick/name", data): a digest made for one purpose never equals one made for another. */
+/** Returns the domain-separated hash H("tallystick/name", data). */
 export function tagged(name, ...data) {
   const tag = ascii(`tallystick/${name}`);
   return sha256(concat(Uint8Array.of(tag.length), tag, ...data));

@@ -1,4 +1,5 @@
-// A file becomes a value, or is refused: OVERSIZED, MALFORMED, or NON_CANONICAL (another text of a value that has one).
+// Parses proof and genesis files. Invalid input throws `Refused` with the code OVERSIZED,
+// MALFORMED, or NON_CANONICAL (a valid value in a non-canonical encoding).
 
 import { utf8 } from "./bytes.js";
 import { minified, parse, sorted, textOf, write } from "./json.js";
@@ -21,10 +22,15 @@ const PROOFS = {
   absence: absenceOf(TRANSACTION),
 };
 
-/** What a file calls itself: "absence" or "record"; whatever is neither has to be a "receipt". */
+/**
+ * Returns a file's declared format, "absence" or "record". Anything else is treated as a "receipt".
+ */
 export const kindOf = (data) => SAYS_WHAT.exec(String.fromCharCode(...data.subarray(0, 256)))?.[1] ?? "receipt";
 
-/** The receipt or absence of a file's bytes. Its text, written again, is the file: so any changed byte is found. */
+/**
+ * Parses a receipt or non-inclusion proof. Serializing the result must reproduce the file exactly,
+ * so any changed byte is detected.
+ */
 export function proofFromBytes(data, kind) {
   const format = `tallystick/${kind}`;
   bounded(data, RECEIPT_BYTES_MAX);
@@ -52,8 +58,9 @@ export function proofFromBytes(data, kind) {
 }
 
 /**
- * The file of a receipt that stands on one line, as a node's API gives it; anything else as it is. Only a line that says
- * each thing once, in its one spelling, is spread out: white space is all that may differ.
+ * Converts a single-line receipt, as a node's API returns it, to the indented file form. Other
+ * input is returned unchanged. Only whitespace may differ: a line with duplicate keys or
+ * non-canonical values is not converted.
  */
 export function spreadOut(data) {
   try {
@@ -63,17 +70,17 @@ export function spreadOut(data) {
     return write(document, 0) === minified(line) ? utf8(`${write(document, 2)}\n`) : data;
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
-    return data; // reading it says what is wrong
+    return data; // the parser will report the error
   }
 }
 
-/** The genesis document of a file's bytes. */
+/** Parses a genesis file. */
 export const genesisFromBytes = (data) => readable(data, GENESIS, GENESIS_FILE_BYTES_MAX);
 
-/** The record of the state of a file's bytes. */
+/** Parses a state record proof. */
 export const recordFromBytes = (data) => readable(data, RECORD, RECEIPT_BYTES_MAX);
 
-/** Only white space is free. */
+/** Parses a document that must be canonical apart from whitespace. */
 function readable(data, type, bytesMax) {
   bounded(data, bytesMax);
   const value = type.read(parse(data), true);
@@ -83,11 +90,14 @@ function readable(data, type, bytesMax) {
   return value;
 }
 
-/** The canonical bytes that the payer sent; `transaction.kind` says which kind. */
+/** Returns the canonical bytes of a transaction, as the payer submitted them. */
 export const encodeTransaction = (transaction) =>
   isLater(transaction) ? transaction.bytes : TRANSACTIONS[transaction.kind].encode(transaction);
 
-/** Whether the transaction is of a kind that came with a later release. Then it is { kind: its number, bytes }. */
+/**
+ * Returns whether a transaction's kind is from a later release. Such a transaction is
+ * { kind: number, bytes }.
+ */
 export const isLater = (transaction) => typeof transaction.kind === "bigint";
 
 function readTransaction(json) {
@@ -101,7 +111,9 @@ function readTransaction(json) {
   return { kind, ...TRANSACTIONS[kind].read(fields, false) };
 }
 
-/** The number of the kind stands in the bytes, behind the head of their array. */
+/**
+ * Reads a transaction of an unknown kind. The kind's number follows the array header in its bytes.
+ */
 function readLater(hex) {
   const raw = BYTES.read(hex, false, "transaction");
   const number = BigInt(raw[raw[0] === 0xdc ? 3 : 1] ?? 0);

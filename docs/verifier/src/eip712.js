@@ -1,4 +1,4 @@
-// EIP-712: the digest that a payer signs (docs/formats.md, section 4).
+// Computes the EIP-712 digest that a payer signs (docs/formats.md, section 4).
 
 import { keccak_256 } from "@noble/hashes/sha3.js";
 
@@ -6,7 +6,7 @@ import { bigEndian, concat, toHex, utf8 } from "./bytes.js";
 
 const COMMON = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
 
-/** The fields of each type, as they stand in its type string. */
+/** The fields of each type, in the order of its type string. */
 const TYPES = fieldsOf({
   EIP712Domain: "string name,string version,uint256 chainId,bytes32 salt",
   OpenAccount: `${COMMON},bytes[] keys,uint8 threshold,uint8 tier,bytes16 seed`,
@@ -48,12 +48,12 @@ export const KIND_TYPES = {
   APPOINT: "Appoint",
 };
 
-/** 32 bytes: which network a signature is for. */
+/** Returns the 32-byte domain separator, which binds a signature to one network. */
 export function domainSeparator(chain, genesisHash) {
   return hashStruct("EIP712Domain", { name: "Tallystick", version: "1", chain_id: chain, salt: genesisHash });
 }
 
-/** keccak256(0x1901 ‖ domain separator ‖ hashStruct). */
+/** Returns a transaction's digest: keccak256(0x1901 ‖ domain separator ‖ hashStruct). */
 export function digestOf(separator, transaction) {
   const hashed = hashStruct(KIND_TYPES[transaction.kind], transaction);
   return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashed));
@@ -73,7 +73,10 @@ export function typedDataOf({ chain, hash }, transaction) {
   };
 }
 
-/** The same of what a bank signs to say whose account it is. */
+/**
+ * Returns the digest of a payee credential (`Badge`), which a bank signs to identify an account's
+ * owner.
+ */
 export const hashBadge = (separator, badge) => keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
 
 function hashStruct(name, value) {
@@ -81,7 +84,7 @@ function hashStruct(name, value) {
   return keccak_256(concat(keccak_256(utf8(typeString(name))), ...words));
 }
 
-/** One field as 32 bytes. */
+/** Encodes one field as a 32-byte word. */
 function wordOf(type, value) {
   if (type.endsWith("[]")) return keccak_256(concat(...value.map((each) => wordOf(type.slice(0, -2), each))));
   if (type in TYPES) return hashStruct(type, value);
@@ -92,7 +95,10 @@ function wordOf(type, value) {
   return bigEndian(value, 32);
 }
 
-/** The type's own line, then those of the structs inside it, sorted by name. */
+/**
+ * Returns the EIP-712 type string: the type itself, then the structs that it contains, sorted by
+ * name.
+ */
 function typeString(name) {
   const inside = new Set(TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES));
   const line = (each) => `${each}(${TYPES[each].map((field) => field.join(" ")).join(",")})`;

@@ -1,11 +1,12 @@
-// Bounds between the fields of one transaction, which their types alone cannot say (docs/formats.md, section 3).
+// Checks the constraints between a transaction's fields that their types cannot express
+// (docs/formats.md, section 3).
 
 import { compare } from "./bytes.js";
 import { isName } from "./text.js";
 
 const MEMBER_ID_MAX = 999n;
 
-/** The first fault as a sentence, null when there is none. */
+/** Returns a message for the first violated constraint, or null if there is none. */
 export function fieldFault(transaction) {
   switch (transaction.kind) {
     case "OPEN_ACCOUNT":

@@ -1,7 +1,9 @@
-// JSON for evidence. `JSON.parse` will not do: it reads numbers as doubles, and 2^63 - 1 is a legal amount.
+// A JSON parser and writer for proofs. `JSON.parse` is unsuitable because it reads numbers as
+// doubles, and 2^63 - 1 is a valid amount.
 //
-// Decided here: integers become BigInt, any other number a `Fraction`, objects a Map in the order of the text (of a key
-// that stands twice the last value stays: who reads compares the text afterwards). Nesting is bounded.
+// Integers become BigInt, other numbers become `Fraction`, and objects become a Map in document
+// order. For a duplicate key the last value wins; callers detect duplicates by comparing the text
+// afterwards. Nesting depth is limited.
 
 import { malformed } from "./refused.js";
 
@@ -11,20 +13,20 @@ const ESCAPED = { '"': '"', "\\": "\\", "/": "/", b: "\b", f: "\f", n: "\n", r: 
 const NUMBER = /-?(?:0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?/y;
 const PLAIN = /[^"\\\u0000-\u001f]*/y;
 
-/** A number with a fraction or an exponent. No field of ours is one. */
+/** A number with a fraction or an exponent, which no field accepts. */
 export class Fraction {}
 
-/** UTF-8 text to values, or `Refused(MALFORMED)`. */
+/** Parses UTF-8 JSON. Throws `Refused(MALFORMED)` if it is invalid. */
 export function parse(bytes) {
   return new Reader(textOf(bytes)).document();
 }
 
-/** The text of a file; a byte order mark is an ordinary, and so a wrong, character. */
+/** Decodes UTF-8. A byte order mark is kept, so that the parser rejects it. */
 export function textOf(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    throw malformed("the text is not UTF-8");
+    throw malformed("the file is not valid UTF-8");
   }
 }
 
@@ -37,7 +39,7 @@ class Reader {
   document() {
     const value = this.value(0);
     this.space();
-    if (this.at < this.text.length) throw malformed("something follows the JSON document");
+    if (this.at < this.text.length) throw malformed("unexpected data after the JSON document");
     return value;
   }
 
@@ -64,10 +66,10 @@ class Reader {
   object(depth) {
     const found = new Map();
     this.items("}", () => {
-      if (this.text[this.at] !== '"') throw malformed("a key is not a text");
+      if (this.text[this.at] !== '"') throw malformed("a JSON object key is not a string");
       const key = this.string();
       this.space();
-      if (this.text[this.at++] !== ":") throw malformed("a key has no value");
+      if (this.text[this.at++] !== ":") throw malformed("expected a colon after a JSON object key");
       found.set(key, this.value(depth + 1));
     });
     return found;
@@ -92,7 +94,7 @@ class Reader {
       this.space();
       const next = this.text[this.at++];
       if (next === end) return;
-      if (next !== ",") throw malformed("a list or an object does not go on");
+      if (next !== ",") throw malformed("expected a comma or the end of a JSON array or object");
     }
   }
 
@@ -103,7 +105,7 @@ class Reader {
       parts.push(this.match(PLAIN)[0]);
       const next = this.text[this.at++];
       if (next === '"') return parts.join("");
-      if (next !== "\\") throw malformed("a text holds a control character or does not end");
+      if (next !== "\\") throw malformed("a JSON string is unterminated or contains a control character");
       parts.push(this.escape());
     }
   }
@@ -111,7 +113,7 @@ class Reader {
   escape() {
     const letter = this.text[this.at++];
     if (letter !== "u") {
-      if (!Object.hasOwn(ESCAPED, letter)) throw malformed("an escape is not known");
+      if (!Object.hasOwn(ESCAPED, letter)) throw malformed("invalid escape sequence in a JSON string");
       return ESCAPED[letter];
     }
     const unit = this.unit();
@@ -119,20 +121,20 @@ class Reader {
     const pair = unit < 0xdc00 && this.text.startsWith("\\u", this.at);
     this.at += 2;
     const second = pair ? this.unit() : 0;
-    if (second < 0xdc00 || second > 0xdfff) throw malformed("half of a surrogate pair");
+    if (second < 0xdc00 || second > 0xdfff) throw malformed("unpaired surrogate in a JSON string");
     return String.fromCharCode(unit, second);
   }
 
   unit() {
     const digits = this.text.slice(this.at, this.at + 4);
-    if (!/^[0-9a-fA-F]{4}$/.test(digits)) throw malformed("an escape is not four hex digits");
+    if (!/^[0-9a-fA-F]{4}$/.test(digits)) throw malformed("a Unicode escape must have four hex digits");
     this.at += 4;
     return parseInt(digits, 16);
   }
 
   number() {
     const found = this.match(NUMBER);
-    if (found === null) throw malformed("not a JSON value");
+    if (found === null) throw malformed("expected a JSON value");
     return found[1] === undefined && found[2] === undefined ? BigInt(found[0]) : new Fraction();
   }
 
@@ -144,7 +146,10 @@ class Reader {
   }
 }
 
-/** Values to text. `indent` 2 puts each member on a line of its own; 0 leaves no white space at all. */
+/**
+ * Serializes a value. With `indent` 2, each member is on its own line; with 0, there is no
+ * whitespace.
+ */
 export function write(value, indent, level = 0) {
   if (typeof value === "string") return JSON.stringify(value);
   if (typeof value !== "object" || value === null) return String(value);
@@ -160,7 +165,7 @@ export function write(value, indent, level = 0) {
   return `${open}${line}${items.join(`,${line}`)}\n${" ".repeat(indent * level)}${close}`;
 }
 
-/** The same document with its keys sorted: two documents are equal where this text is. */
+/** Returns a copy with all keys sorted, so that documents can be compared as text. */
 export function sorted(value) {
   if (Array.isArray(value)) return value.map(sorted);
   if (!(value instanceof Map)) return value;
@@ -168,5 +173,5 @@ export function sorted(value) {
   return new Map(keys.map((key) => [key, sorted(value.get(key))]));
 }
 
-/** The text without the white space that stands between its tokens. */
+/** Removes the whitespace between the tokens of a JSON text. */
 export const minified = (text) => text.replace(/("(?:[^"\\]|\\.)*")|[ \t\n\r]+/gs, (_, quoted) => quoted ?? "");

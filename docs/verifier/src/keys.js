@@ -1,7 +1,9 @@
-// The one verdict on a signature (docs/formats.md, sections 3 and 7).
+// Verifies Ed25519 and secp256k1 signatures by the same rules as a node (docs/formats.md, sections
+// 3 and 7).
 //
-// Ed25519 is checked here step by step, not by noble's `verify`: that multiplies by the cofactor and so accepts signatures
-// which a node, which compares R as bytes, refuses. Two verifiers that differ on a forged vote are worse than one.
+// Ed25519 is implemented step by step instead of with noble's `verify`, which multiplies by the
+// cofactor. That accepts signatures that a node rejects, because a node compares R as bytes. The
+// two verifiers must never disagree about a forged vote.
 
 import { ed25519 } from "@noble/curves/ed25519.js";
 import { secp256k1 } from "@noble/curves/secp256k1.js";
@@ -14,7 +16,10 @@ const ORDER = Point.Fn.ORDER;
 const HALF_ORDER = halfOrder();
 const REMEMBERED_MAX = 4096;
 
-/** `decide` of byte strings, with what it said before remembered: receipts of one block share a certificate. */
+/**
+ * Memoizes a function of byte strings. This pays off because a block's receipts share one
+ * certificate.
+ */
 function remembering(decide) {
   const known = new Map();
   return (...parts) => {
@@ -27,7 +32,7 @@ function remembering(decide) {
   };
 }
 
-/** The point of a vote key, null unless its encoding is canonical and its order large. */
+/** Returns the curve point of a vote key, or null if it is non-canonical or has small order. */
 const votePoint = remembering((key) => {
   if (key.length !== 32) return null;
   try {
@@ -38,7 +43,10 @@ const votePoint = remembering((key) => {
   }
 });
 
-/** RFC 8032 without cofactor: s < L, and [s]B - [k]A encodes to exactly R. */
+/**
+ * Verifies an Ed25519 signature (RFC 8032, cofactorless): s < L, and [s]B - [k]A encodes to exactly
+ * R.
+ */
 export const verifyVote = remembering((key, message, signature) => {
   const point = votePoint(key);
   if (point === null || signature.length !== 64) return false;
@@ -51,7 +59,10 @@ export const verifyVote = remembering((key, message, signature) => {
 
 export const isLowS = (signature) => signature.length === 64 && compare(signature.subarray(32), HALF_ORDER) <= 0;
 
-/** secp256k1: a 33-byte compressed key, 64 bytes r‖s with low s, over a digest that is not hashed again. */
+/**
+ * Verifies a secp256k1 signature: a 33-byte compressed key and 64 bytes r‖s with low s. The digest
+ * is not hashed again.
+ */
 export const verifySpend = remembering((key, digest, signature) => {
   if (key.length !== 33 || digest.length !== 32 || signature.length !== 64) return false;
   try {

@@ -1,4 +1,4 @@
-// The kinds of transaction, field by field (docs/formats.md, section 3).
+// The fields of each transaction kind (docs/formats.md, section 3).
 
 import { U16, U32, U63, bytes, int, list, struct, text } from "./schema.js";
 import { AMOUNT, ASSET, CHAIN, CHECKPOINT_KEY, HASH, KEY, MEMBER, MEMBER_ID, SIGNATURE, SPARE, SUM, TIME } from "./shapes.js";

@@ -1,4 +1,4 @@
-// Who votes in an epoch, and when votes are a quorum's (docs/formats.md, sections 6 to 8).
+// Validator sets and the verification of quorum certificates (docs/formats.md, sections 6 to 8).
 
 import { ascii, bigEndian, concat } from "./bytes.js";
 import { verifyVote } from "./keys.js";
@@ -6,7 +6,10 @@ import { Refused } from "./refused.js";
 
 const PHASES = { PREPARE: 1, COMMIT: 2 };
 
-/** The members of one epoch: { epoch, count, quorum, voteKeys: Map from id to key }, or `Refused(BAD_FIELD)`. */
+/**
+ * Returns an epoch's validator set as { epoch, count, quorum, voteKeys }, where `voteKeys` maps ids
+ * to keys. Throws `Refused(BAD_FIELD)` for duplicate ids or keys.
+ */
 export function memberSet(epoch, members, engine) {
   const voteKeys = new Map(members.map((member) => [member.id, member.vote_key]));
   const count = members.length;
@@ -18,7 +21,10 @@ export function memberSet(epoch, members, engine) {
   return { epoch, count, quorum, voteKeys };
 }
 
-/** `Refused(BAD_CERTIFICATE)` unless a quorum of distinct members signed, each signature genuine. */
+/**
+ * Throws `Refused(BAD_CERTIFICATE)` unless a quorum of distinct validators signed and every
+ * signature is valid.
+ */
 export function checkCertificate(certificate, chain, lane, members) {
   const refuse = (detail) => {
     throw new Refused("BAD_CERTIFICATE", detail);

@@ -1,4 +1,4 @@
-// RFC 6962 trees: a path leads from a leaf to a root (docs/formats.md, section 5).
+// Verifies inclusion paths in RFC 6962 Merkle trees (docs/formats.md, section 5).
 
 import { concat, equal, sha256 } from "./bytes.js";
 
@@ -8,7 +8,10 @@ const NODE = Uint8Array.of(1);
 export const leafHash = (data) => sha256(concat(LEAF, data));
 const nodeHash = (left, right) => sha256(concat(NODE, left, right));
 
-/** The root that `path` leads to from the leaf at `index`, without asking for a size; null where no tree has such a path. */
+/**
+ * Computes the root from the leaf at `index` and its path, without knowing the tree size. Returns
+ * null if no tree has such a path.
+ */
 export function rootOfPath(leaf, index, path) {
   let node = index;
   let hash = leaf;
@@ -17,7 +20,7 @@ export function rootOfPath(leaf, index, path) {
     if ((node & 1n) === 0n && bitCount(node) < left) {
       hash = nodeHash(hash, sibling);
     } else if (node > 0n) {
-      // On the right edge only left siblings remain: an even node there rises without one.
+      // On the right edge only left siblings remain, so an even node moves up without a sibling.
       while ((node & 1n) === 0n) node >>= 1n;
       hash = nodeHash(sibling, hash);
     } else {
@@ -28,7 +31,10 @@ export function rootOfPath(leaf, index, path) {
   return node === 0n ? hash : null;
 }
 
-/** RFC 9162, section 2.1.3.2: whether the leaf stands at `index` in the tree of `size` leaves under `root`. */
+/**
+ * Returns whether `leaf` is at `index` in the tree with `size` leaves and the given root (RFC 9162,
+ * section 2.1.3.2).
+ */
 export function verifyInclusion(leaf, index, size, path, root) {
   if (index >= size) return false;
   let node = index;

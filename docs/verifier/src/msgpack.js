@@ -1,12 +1,13 @@
-// The one canonical encoding: msgpack, each value in its shortest form, structs as arrays (docs/formats.md, section 1).
-// A verifier of files only ever writes it: what it hashes is made from values that were read and bounded.
+// Writes the canonical encoding: msgpack with each value in its shortest form and structs as arrays
+// (docs/formats.md, section 1). The verifier only encodes; everything that it hashes is built from
+// values that it has parsed and validated.
 
 import { bigEndian, concat } from "./bytes.js";
 
 export const absent = Uint8Array.of(0xc0);
 export const truth = (value) => Uint8Array.of(value ? 0xc3 : 0xc2);
 
-/** 0 ≤ value < 2^64. */
+/** Encodes an integer with 0 ≤ value < 2^64. */
 export function integer(value) {
   const number = BigInt(value);
   if (number < 0x80n) return Uint8Array.of(Number(number));
@@ -17,7 +18,7 @@ export function integer(value) {
 
 export const binary = (bytes) => concat(sized(bytes.length, 0xc4), bytes);
 
-/** UTF-8 bytes. */
+/** Encodes a string, given as UTF-8 bytes. */
 export function text(bytes) {
   return concat(bytes.length < 32 ? Uint8Array.of(0xa0 | bytes.length) : sized(bytes.length, 0xd9), bytes);
 }

@@ -1,7 +1,9 @@
-// Pays on a network by its documented HTTP interface (docs/api.md), and believes nobody: what `pay` returns has a verified receipt.
+// A payment client for the documented HTTP API (docs/api.md). It trusts no node: every outcome that
+// `pay` returns has a verified receipt.
 //
-// Under one id nothing is paid twice. So after a lost connection or a doubt, the same call again is right if it names an id, or pays a request
-// that is paid once. Other calls pay anew each time: their errors carry the id under which they can be repeated.
+// An idempotency key (`id`) is paid at most once. After a lost connection or an unknown outcome, it
+// is therefore safe to repeat a call that has an id or pays a single-use request. Other calls make
+// a new payment each time, so their errors carry the id with which to retry.
 
 import { decimalOf, minorOf } from "./amounts.js";
 import { bigEndian, compare, fromHex, tagged, toHex, utf8 } from "./bytes.js";
@@ -29,7 +31,7 @@ const ZERO = new Uint8Array(32);
 
 export { OutcomeUnknown };
 
-/** One payer's way to the network. `open` makes it. */
+/** One payer's client for a network. Create it with `open`. */
 export class Network {
   #signer;
   #servers;
@@ -44,39 +46,52 @@ export class Network {
     this.#signer = secret ? localSigner(this.secret) : signer;
     this.key = publicKeyOf(this.#signer);
     this.account = account?.replace(/^0x/, "").toLowerCase() ?? this.#rootAccount();
-    // So many say the same, and one of them is honest: f+1, or all if fewer are known.
+    // Matching responses needed to include an honest node: f+1, or all nodes if fewer are
+    // configured.
     this.needed = Math.max(1, Math.min(Math.floor((this.network.members.count - 1) / 3) + 1, nodes.length));
     this.#servers = new ServerClient(this);
     this.rootKeys = new RootKeys(this.network, nodes, this.needed);
   }
 
-  /** What somebody asks for, offline: signed by his bank's keys of genesis, or `Refused`. Show a payer what `confirmRequest` returns instead. */
+  /**
+   * Parses a payment request and verifies it offline against the genesis keys of the payee's bank.
+   * Throws `Refused` if it is invalid. To show a request to a payer, use `confirmRequest` instead.
+   */
   readRequest(text) {
     return readRequest(text, this.network);
   }
 
-  /** What somebody asks for, signed by the keys that his bank has today. Throws `Refused` for anything else. */
+  /**
+   * Parses a payment request and verifies it against the current keys of the payee's bank. Throws
+   * `Refused` if it is invalid.
+   */
   async confirmRequest(text) {
     const asked = uncheckedRequest(text, this.network);
     if (await this.rootKeys.haveSigned(asked)) return asked;
-    throw notSigned(asked, "of today");
+    throw notSigned(asked, "current");
   }
 
-  /** Pay a request, once, however often this is called; after a rejection the next call tries again. `amount` only where the request leaves it open. */
+  /**
+   * Pays a payment request at most once, however often it is called. After a rejection, the next
+   * call tries again. Pass `amount` only if the request has no fixed amount.
+   */
   async payRequest(text, amount = null, options = {}) {
     const { id, mayWait } = paymentOptions(options, { mayWait: false });
     const asked = uncheckedRequest(text, this.network);
     const minor = amount === null ? asked.amountMinor : minorOf(this.network, amount, asked.asset);
-    if (minor === 0n) throw new Refused("BAD_FIELD", "the request leaves the amount open: say how much");
-    if (asked.amountMinor !== 0n && asked.amountMinor !== minor) throw new Refused("BAD_FIELD", "the request asks for another amount");
+    if (minor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
+    if (asked.amountMinor !== 0n && asked.amountMinor !== minor) throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
     if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, mayWait));
-    if (id !== null) throw new Refused("BAD_FIELD", "this request is paid once: it needs no id");
+    if (id !== null) throw new Refused("BAD_FIELD", "do not pass an id for a single-use request; it is paid at most once");
     return this.#payRequest(asked, minor, new Uint8Array(), mayWait);
   }
 
-  /** Pay an account. Under an `id` of your own (text or 64 hex digits) nothing is paid twice; `Refused` if another payment has used it. */
+  /**
+   * Pays an account. With an idempotency key `id` (text or 64 hex digits), the payment is made at
+   * most once. Throws `Refused` if a different payment has used the key.
+   */
   async pay(payee, amount, asset, options = {}) {
-    const now = Date.now(); // the deadline counts from before the question
+    const now = Date.now(); // the deadline is measured from before the lookup
     const { id, mayWait, validForMs } = paymentOptions(options, { mayWait: false, validForMs: null });
     const fields = { creditor: accountOf(payee), amount_minor: minorOf(this.network, amount, asset), asset };
     const until = BigInt(now + this.#validity(mayWait, validForMs));
@@ -145,19 +160,20 @@ export class Network {
     const signed = await this.rootKeys.haveSigned(asked);
     for (let number = 0; number < ATTEMPTS_MAX; number++) {
       const id = attemptId(asked, this.account, number, named);
-      // It may have been paid while the badge counted: a payer who heard only "ask for a new request" would pay twice.
+      // The request may have been paid while its credential was valid, so look it up anyway. A
+      // payer who was only told to ask for a new request would pay twice.
       const outcome = signed ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
-      if (outcome === null) throw notSigned(asked, "of today");
+      if (outcome === null) throw notSigned(asked, "current");
       const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
       if (failedBefore) continue;
       if (outcome.payee !== asked.payee) throw idTaken(outcome);
       return finalUnless(mayWait, outcome);
     }
-    throw new Refused("BAD_FIELD", "too many attempts were rejected: ask the payee for a new request");
+    throw new Refused("BAD_FIELD", "too many attempts were rejected; ask the payee for a new request");
   }
 
   async #attempt(asked, minor, id, mayWait) {
-    const now = Date.now(); // the deadline counts from before the question
+    const now = Date.now(); // the deadline is measured from before the lookup
     const longest = Number(this.network.genesis.parameters.max_validity_ms);
     const until = now + this.#validity(mayWait, null);
     const reserved = until + Math.min(CLOCK_MS, longest / 10) < asked.madeMs + 2 * longest;
@@ -168,7 +184,7 @@ export class Network {
       throw error;
     });
     if (before !== null) return before;
-    if (ended) throw new Refused("SETTLE_BY_PASSED", "the request has ended: ask the payee for a new one");
+    if (ended) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
     const fields = { creditor: asked.badge.account, amount_minor: minor, asset: asked.asset, id };
     if (mayWait) {
       const deadline = BigInt(Math.min(until, asked.untilMs));
@@ -195,21 +211,22 @@ export class Network {
     const digest = digestOf(separator, transfer);
     transfer.witnesses = [await witnessOf(this.#signer, digest, typedDataOf(this.network, transfer))];
     const outcome = await this.#servers.submit(toHex(encodeTransaction(transfer)), transfer, digest).catch(async (error) => {
-      // Nodes that are full refuse a repeat as well: what has settled is never called refused.
+      // An overloaded node also refuses a resubmission. Look for a receipt, so that a settled
+      // payment is never reported as refused.
       const earlier = error instanceof Refused ? await this.#servers.findReceipt(transfer.id) : null;
       if (earlier === null) throw error;
       return earlier;
     });
     if (outcome.reason !== "ID_TAKEN") return outcome;
     const first = await this.#servers.findReceipt(transfer.id);
-    if (first === null) throw new OutcomeUnknown("this id was used before, and nobody shows what for: do not pay in another way");
+    if (first === null) throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
     return first;
   }
 
   #rootAccount() {
     if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
     const own = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compare(key, this.key) === 0));
-    if (own === undefined) throw new Refused("BAD_FIELD", "no bank's key: say the account as well");
+    if (own === undefined) throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
     return toHex(tagged("account-id", bigEndian(this.network.chain, 8), bigEndian(own.id, 4), bigEndian(0n, 8)).subarray(0, 20));
   }
 }
@@ -218,16 +235,19 @@ export class Network {
 const holdable = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
 
 const idTaken = ({ place }) =>
-  new Refused("ID_TAKEN", `this id was used for something else, at ${place}: this payment was not made`);
+  new Refused("ID_TAKEN", `this payment was not made: its id was already used by a different transaction, at ${place}`);
 
 /** Only a caller that passed `mayWait` receives an outcome that is not final. */
 function finalUnless(mayWait, outcome) {
   if (outcome.final || mayWait) return outcome;
   const status = outcome.status.toLowerCase();
-  throw new OutcomeUnknown(`an earlier payment under this id is ${status}: repeat this call later`);
+  throw new OutcomeUnknown(`an earlier payment with this id is ${status}; repeat this call later`);
 }
 
-/** What `pay` returns under this id. Where none is given, one is drawn, and an error names it: without it the call would pay anew. */
+/**
+ * Runs `pay` with the given id, or with a random one if `id` is null. Errors carry the id, because
+ * a retry without it would pay again.
+ */
 async function underId(id, pay) {
   const named = idOf(id);
   try {
@@ -242,17 +262,20 @@ async function underId(id, pay) {
 
 function accountOf(text) {
   const found = /^(?:0x)?([0-9a-f]{40})$/.exec(String(text).trim().toLowerCase());
-  if (found === null) throw new Refused("BAD_FIELD", `an account is 40 hex digits, not ${text}`);
+  if (found === null) throw new Refused("BAD_FIELD", `account must be 40 hex digits, not ${text}`);
   return fromHex(found[1]);
 }
 
-/** 32 bytes: random, of 64 hex digits, or of a reference of one's own. */
+/**
+ * Returns a 32-byte id: random for null, decoded from 64 hex digits, or hashed from a text
+ * reference.
+ */
 function idOf(id) {
   if (id === null) return crypto.getRandomValues(new Uint8Array(32));
   const digits = String(id).replace(/^0x/i, "");
   if (/^[0-9a-fA-F]{64}$/.test(digits)) return fromHex(digits.toLowerCase());
   if (!/^[A-Za-z0-9._/:-]{1,64}$/.test(id) || /^[0-9a-fA-F]{40,}$/.test(digits) || /^[0-9a-fA-F]+(-[0-9a-fA-F]+){4}$/.test(digits)) {
-    throw new Refused("BAD_FIELD", "an id is 64 hex digits, or 1 to 64 letters, digits and . _ / : -");
+    throw new Refused("BAD_FIELD", "id must be 64 hex digits, or 1 to 64 letters, digits and . _ / : -");
   }
   return tagged("payment-reference", utf8(id));
 }

@@ -1,4 +1,5 @@
-// The package's face in Node: `open("folder", { as: "bank-a" })` reads what the bank's operator gave you, and knows each node by its pinned key.
+// The npm package's entry point for Node. `open("folder", { as: "bank-a" })` reads the files from
+// the bank's operator, and authenticates each node by its pinned TLS key.
 
 import "./node_crypto.js";
 
@@ -25,8 +26,11 @@ const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
 const SCRYPT_BYTES_MAX = 1024 ** 3;
 
 /**
- * `folder`: of network.json, or that file. `as`: whose keystore and token lie in it. Or say them: `keystore` (a file) and `password`, or
- * `secret` (hex), or a `signer` hook; `token`; `account`, for a bank's customer.
+ * Returns a `Network` client for one payer. `folder` is network.json or its directory, and `as`
+ * selects a keystore and token in that directory.
+ *
+ * Alternatively, pass `token` and one of `keystore` (a path) with `password`, `secret` (hex) or a
+ * `signer` hook. A bank's customer also passes `account`.
  */
 export async function open(folder, { as = "", keystore, password, secret, signer, token, account = null } = {}) {
   const file = folder.endsWith(".json") ? folder : join(folder, "network.json");
@@ -42,7 +46,10 @@ export async function open(folder, { as = "", keystore, password, secret, signer
   return new Network({ genesis, nodes: ways(network.endpoints), books: ways(network.books), secret: opened, signer, account });
 }
 
-/** Asks one server. Its key is compared before the token or anything else is sent. */
+/**
+ * Returns a request function for one server. Its TLS key is checked before the token or any other
+ * data is sent.
+ */
 function pinned({ name, url, tls_key_hash: pin }, token) {
   const agent = new Agent({ keepAlive: true, maxSockets: 8 });
   agent.createConnection = (options, done) => {
@@ -58,7 +65,7 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
       const genuine = createHash("sha256").update(key).digest("hex") === pin.replace(/^0x/, "").toLowerCase();
       if (genuine) return done(null, socket);
       socket.destroy();
-      done(new Error(`${name} has another key than network.json says`));
+      done(new Error(`the TLS key of ${name} does not match network.json`));
     });
   };
   const headers = { Authorization: `Bearer ${token}` };
@@ -73,7 +80,7 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
         let size = 0;
         answer.on("data", (piece) => {
           size += piece.length;
-          if (size > ANSWER_BYTES_MAX) call.destroy(new Error(`${name} answers without an end`));
+          if (size > ANSWER_BYTES_MAX) call.destroy(new Error(`the response from ${name} is too large`));
           pieces.push(piece);
         });
         answer.on("end", () => resolve({ status: answer.statusCode, bytes: new Uint8Array(Buffer.concat(pieces)) }));
@@ -95,7 +102,7 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
   };
 }
 
-/** The key of an Ethereum keystore, version 3. An accented letter has several spellings: each is tried. */
+/** Decrypts an Ethereum version 3 keystore, trying each Unicode normalization of the password. */
 function secretOf({ crypto: sealed }, password) {
   const cipher = Buffer.from(sealed.ciphertext, "hex");
   for (const word of new Set([password, ...["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form))])) {
@@ -104,12 +111,12 @@ function secretOf({ crypto: sealed }, password) {
     const decipher = createDecipheriv("aes-128-ctr", key.subarray(0, 16), Buffer.from(sealed.cipherparams.iv, "hex"));
     return new Uint8Array(Buffer.concat([decipher.update(cipher), decipher.final()]));
   }
-  throw new Refused("BAD_KEYSTORE", "the password does not open this keystore");
+  throw new Refused("BAD_KEYSTORE", "wrong password for this keystore");
 }
 
 function derived({ kdf, kdfparams: how }, word) {
   const salt = Buffer.from(how.salt, "hex");
   if (kdf !== "scrypt") return pbkdf2Sync(word, salt, how.c, how.dklen, "sha256");
-  if (128 * how.n * how.r > SCRYPT_BYTES_MAX) throw new Refused("BAD_KEYSTORE", "the keystore asks for too much memory");
+  if (128 * how.n * how.r > SCRYPT_BYTES_MAX) throw new Refused("BAD_KEYSTORE", "the keystore's scrypt parameters require too much memory");
   return scryptSync(word, salt, how.dklen, { N: how.n, r: how.r, p: how.p, maxmem: 2 * SCRYPT_BYTES_MAX });
 }

@@ -1,4 +1,5 @@
-// Whether an outcome says of its transaction what an outcome can say, in version 1 and in version 2: the last check of a receipt.
+// The last check of a receipt: the outcome (version 1 or 2) must be consistent with itself and with
+// its transaction.
 
 import { equal } from "./bytes.js";
 import { isLater } from "./document.js";
@@ -7,9 +8,12 @@ import { reasonOf } from "./reasons.js";
 import { expect } from "./refused.js";
 import { OUTCOME, OUTCOME_2, SHOWN_FINDINGS } from "./shapes.js";
 
-/** Reasons that are about the bytes alone: the payer's own transaction may still settle. */
+/** Reasons that apply only to these exact bytes. The payer's own transaction may still settle. */
 export const BYTES_ONLY = ["UNKNOWN_ACCOUNT", "WRONG_KEYS"];
-/** Interim outcomes, true as of their height only, and what each may wait for. */
+/**
+ * The interim statuses, which are valid only as of their height, and the reasons that each may
+ * have.
+ */
 export const WAITS_FOR = new Map([
   ["QUEUED", ["INSUFFICIENT_FUNDS"]],
   ["HELD", ["CAP_PER_PAYMENT", "ROLLING_TOTAL", "MISSING_RULE", "A_PERSON_DECIDES"]],
@@ -18,16 +22,19 @@ const DECISIONS = ["ALLOW", "REPORT", "HOLD", "REJECT"];
 const HOLD = DECISIONS.indexOf("HOLD");
 const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT"];
 
-/** Version 2 has two more fields. */
+/** Returns whether an outcome is version 2, which has two additional fields. */
 const isSecond = (outcome) => outcome.moved_minor !== undefined;
 
-/** The leaf of the receipts tree. */
+/** Encodes an outcome as a leaf of the receipts tree. */
 export const encodeOutcome = (outcome) => (isSecond(outcome) ? OUTCOME_2 : OUTCOME).encode(outcome);
 
-/** Whether an earlier block ordered the transaction, which has waited since. */
+/** Returns whether an earlier block ordered the transaction, which was then held or queued. */
 export const endedLater = (outcome) => isSecond(outcome) && outcome.cause !== "TRANSACTION";
 
-/** The minor units that a payment moved; null if the outcome does not say so: then it is what was signed, or nothing. */
+/**
+ * Returns the minor units that a payment moved, or null if the outcome does not record them. In
+ * that case it moved the signed amount or nothing.
+ */
 export const movedIn = (outcome) => outcome.moved_minor?.[0] ?? null;
 
 export function checkOutcome(receipt) {
@@ -55,7 +62,7 @@ export function checkOutcome(receipt) {
   return sentence(outcome);
 }
 
-/** Only a payment waits or has waited, and none is settled after its own deadline. */
+/** Checks that only payments are held or queued, and that none settles after its deadline. */
 function checkWaiting({ transaction, outcome, block: { header } }) {
   const interim = WAITS_FOR.has(outcome.status);
   const settled = outcome.status === "SETTLED";
@@ -70,7 +77,10 @@ function checkWaiting({ transaction, outcome, block: { header } }) {
   }
 }
 
-/** Status, finality, reason and findings against each other. What a later release means by a reason or a cause is not judged. */
+/**
+ * Checks that status, finality, reason and findings agree. Reasons and causes from later releases
+ * are not checked.
+ */
 function checkStatus(receipt) {
   const { outcome } = receipt;
   const interim = WAITS_FOR.has(outcome.status);
@@ -95,7 +105,7 @@ function checkStatus(receipt) {
 
 const causeIsLater = (outcome) => typeof outcome.cause === "bigint";
 
-/** The findings on the payment; null if they are not shown. */
+/** Returns the payment's AML findings, or null if they are not disclosed. */
 function findingsOf({ outcome, findings: shown }) {
   if (!isSecond(outcome)) return outcome.findings;
   expect([0, 32].includes(outcome.findings_hash.length), "the commitment to the findings is cut");
@@ -105,7 +115,10 @@ function findingsOf({ outcome, findings: shown }) {
   return shown.findings;
 }
 
-/** What moved: what was signed, if it settled, or a part of it, if a hold was posted; else nothing. */
+/**
+ * Checks the moved amount: the signed amount if settled, possibly part of it if a hold was posted,
+ * and otherwise nothing.
+ */
 function checkMoved(transaction, { status, cause, moved_minor: moved }) {
   const moves = status === "SETTLED" && MOVES_MONEY.includes(transaction.kind);
   const parts = cause === "POSTED" || typeof cause === "bigint";

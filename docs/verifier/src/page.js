@@ -1,4 +1,5 @@
-// The page: two files in, each check and why it holds out. Everything from a file is shown as text, never as HTML.
+// The verifier's web page. It takes two files and shows each check with an explanation. File
+// contents are always rendered as text, never as HTML.
 
 import { toHex } from "./bytes.js";
 import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes, spreadOut } from "./document.js";
@@ -7,32 +8,32 @@ import { amountOf, heldIn, nameOf, sawIn } from "./values.js";
 import { verdictOf } from "./verdict.js";
 import { EXIT_INTERIM, networkOf } from "./verify.js";
 
-/** What each check is for, in words for somebody who has not read the format. */
+/** A plain-language explanation of each check, for readers who do not know the format. */
 const WHY = {
-  form: "Every field is there, of its size, and written in the only way that it can be.",
-  members: "Who may sign: the genesis file names the first members, and each later set is signed for by the one before.",
+  form: "Every field is present, has a valid size and is in canonical form.",
+  members: "The genesis file lists the first validators, and each later validator set is certified by the previous one.",
   header: "The block belongs to the network of this genesis file.",
-  link: "One digest stands for the order and the outcome of the block.",
-  certificate: "Enough members signed that digest for nobody to have it otherwise.",
+  link: "The block hash covers both the order of the transactions and their outcomes.",
+  certificate: "A quorum of validators signed that block hash, so no conflicting block can be final.",
   transaction: "The payment is for this network and was ordered within its deadline.",
-  identity: "The outcome is about exactly these bytes, and about what the payer signed.",
-  signatures: "Each signature is by the key beside it. Whether those are the account's keys is the outcome's business.",
-  ordered: "The payment stands in the block.",
-  executed: "The outcome stands in the block's results.",
+  identity: "The outcome refers to exactly this transaction and to the digest that the payer signed.",
+  signatures: "Each signature is valid for its public key. The outcome shows whether those keys belong to the account.",
+  ordered: "The payment is included in the block.",
+  executed: "The outcome is included in the block's results.",
   outcome: "The outcome does not contradict itself or the payment.",
-  closed: "Block times never fall, so nothing can be ordered into that window any more.",
-  window: "The members signed for everything that was ever ordered with a deadline in that window.",
-  absent: "The entries are sorted, and these two are neighbours: there is no room for the payment between them.",
-  state: "The members signed for all records at once, and this one has one place among them.",
+  closed: "Block times never decrease, so no transaction can be added to that expiry window.",
+  window: "The validators certified the complete list of ordered transactions with a deadline in that window.",
+  absent: "The entries are sorted, and the payment would fall between two adjacent ones, so it is not in the list.",
+  state: "The validators certified the whole state, in which this record has exactly one possible position.",
 };
-/** Where a check of an absence rests on something else than a receipt's. */
+/** Explanations that differ for a non-inclusion proof. */
 const WHY_ABSENT = {
-  transaction: "The payment is for this network: on another one it says nothing.",
-  identity: "What the payer signed names its own deadline. So there is one window only in which it could stand.",
+  transaction: "The payment is for this network. The proof says nothing about other networks.",
+  identity: "The signed payment includes its deadline, so it could appear in only one expiry window.",
 };
 const ASSURANCE = {
-  BFT: "BFT: false only if at least a third of the members signed something false",
-  CFT: "CFT: a majority signed, and members are taken to crash but never to lie",
+  BFT: "BFT: reliable unless at least a third of the validators signed something false",
+  CFT: "CFT: a majority signed; validators are assumed to be honest, although they may crash",
 };
 
 const files = { genesis: null, receipt: null };
@@ -80,14 +81,14 @@ function show() {
   }
   const said = `assurance ${verdict.assurance}: ${SAID[kind](verdict)}`;
   if (verdict.exit_code === EXIT_INTERIM) {
-    say("interim", `VERIFIED AS OF HEIGHT ${verdict.height} ONLY, ${said}. This is not the payment's end`);
+    say("interim", `VERIFIED AS OF HEIGHT ${verdict.height} ONLY, ${said}. This outcome is not final`);
   } else {
     say("good", `VERIFIED, ${said}`);
   }
   facts(verdict, kind, file);
 }
 
-/** What a genuine file of each kind says. */
+/** The one-line summary of a verified file of each kind. */
 const SAID = {
   receipt: ({ status, reason }) => status.toLowerCase() + (reason === null ? "" : ` (${reason})`),
   absence: () => "never ordered, and never can be",
@@ -106,7 +107,7 @@ function facts(verdict, kind, file) {
     ...(kind === "record" ? [] : payment(proofFromBytes(file, kind), network.genesis)),
     ["genesis hash", toHex(network.hash)],
     ["height", String(verdict.height)],
-    ["block's time", instant(verdict.time_ms)],
+    ["block time", instant(verdict.time_ms)],
     ["assurance", ASSURANCE[verdict.assurance]],
   ];
   if (verdict.consumed === false) rows.push(["about", "these bytes only: the payer's own payment may still settle"]);
@@ -120,7 +121,10 @@ function facts(verdict, kind, file) {
   }
 }
 
-/** Who pays how much to whom: a proof that verifies may be of another payment than its reader thinks. */
+/**
+ * Returns the payer, payee and amount. A valid proof may be for a different payment than the reader
+ * expects.
+ */
 function payment({ transaction, outcome, findings }, { assets }) {
   const { kind, account, id, creditor, asset, amount_minor: signed } = transaction;
   const rows = [["kind", kind], ["account", toHex(account)], ["id", toHex(id)]];
@@ -129,14 +133,17 @@ function payment({ transaction, outcome, findings }, { assets }) {
   if (kind === "DECIDE") return [...rows, ...decision(transaction, amount(signed))];
   const found = findings?.findings ?? outcome?.findings ?? [];
   const moved = outcome === undefined ? null : movedIn(outcome);
-  const part = moved === null || moved === signed ? [] : [["of a hold of", amount(signed)]];
+  const part = moved === null || moved === signed ? [] : [["originally held", amount(signed)]];
   return [["amount", amount(moved ?? signed)], ...part, ["creditor", toHex(creditor)], ...rows, ...found.map((each) => sawIn(each, amount))];
 }
 
-/** What somebody said of a payment that waited: this file proves no payment. */
+/**
+ * Returns the details of a decision on a held payment. A decision's receipt does not prove a
+ * payment.
+ */
 function decision({ payment: digest, creditor, verdict }, amount) {
-  const said = { 1: "let it go", 2: "denied it", 3: "took it back" }[verdict];
-  return [["decided", said], ["about a payment of", amount], ["to", toHex(creditor)], ["payment's digest", toHex(digest)]];
+  const said = { 1: "released", 2: "denied", 3: "cancelled" }[verdict];
+  return [["decision", said], ["payment amount", amount], ["payee", toHex(creditor)], ["payment digest", toHex(digest)]];
 }
 
 function instant(timeMs) {
@@ -163,5 +170,5 @@ for (const which of ["genesis", "receipt"]) {
 }
 for (const name of ["dragover", "drop"]) window.addEventListener(name, (event) => event.preventDefault());
 
-// For scripts that drive the page: the same answer, without the files' names.
+// Exposed for scripts that drive the page. It takes the files' contents directly.
 window.verdictOf = verdictOf;

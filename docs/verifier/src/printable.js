@@ -1,5 +1,6 @@
-// Which characters show: every code point of Unicode 16.0 but those of the categories C and Z, and the space (docs/formats.md,
-// section 3). Fixed, since a browser's own tables change with its version. The same ranges as in network/wire/printable.py.
+// The printable characters: the space, and every Unicode 16.0 code point outside the categories C
+// and Z (docs/formats.md, section 3). The table is fixed because a browser's own tables change
+// between versions. It has the same ranges as network/wire/printable.py.
 
 export const PRINTABLE = `
 20-7e a1-ac ae-377 37a-37f 384-38a 38c 38e-3a1 3a3-52f 531-556 559-58a 58d-58f 591-5c7 5d0-5ea

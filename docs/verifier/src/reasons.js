@@ -1,5 +1,5 @@
-// Why a transaction was not settled: the number that is signed, the code, whether a receipt may say it, the sentence.
-// A list for the reader to hold against the node's own (`network/wire/reasons.py`); a test does so for each line.
+// The reason codes. Each row has the signed number, the code, whether it can appear in a receipt,
+// and the message. A test compares every row with `network/wire/reasons.py`.
 
 const TABLE = [
   [1n, "MALFORMED", false, "The data cannot be decoded in a format that this release supports."],
@@ -84,15 +84,18 @@ const TABLE = [
   [170n, "PAYMENT_DIFFERS", true, "The payee, asset or amount in the decision does not match the held payment."],
 ];
 
-/** Reasons from this number on come with later releases: files write them as numbers, and they have no words here. */
+/**
+ * Reasons from this number on belong to later releases. Files write them as numbers, with no
+ * message.
+ */
 export const FIRST_BY_NUMBER = 200n;
 
-/** By code. */
+/** The reasons, by code. */
 export const REASONS = new Map(
   TABLE.map(([number, code, onLedger, sentence]) => [code, { number, code, onLedger, sentence }]),
 );
 
-/** The reason that an outcome names, by its code or its number; null for none. */
+/** Returns an outcome's reason from its code or number, or null if it has none. */
 export const reasonOf = (said) => {
   if (typeof said !== "bigint") return REASONS.get(said) ?? null;
   const sentence = "This release does not know the reason; a newer one says it in words.";

@@ -1,4 +1,5 @@
-// Input that is not taken: `code` is stable for machines, `detail` is a sentence for people.
+// The error for invalid or refused input. `code` is a stable error code, and `detail` is a
+// human-readable message.
 
 export class Refused extends Error {
   constructor(code, detail) {
@@ -10,7 +11,7 @@ export class Refused extends Error {
 
 export const malformed = (detail) => new Refused("MALFORMED", detail);
 
-/** A check of evidence: what does not hold is a bad proof. */
+/** Throws `Refused(BAD_PROOF)` with the given message unless `condition` is true. */
 export function expect(condition, sentence) {
   if (!condition) throw new Refused("BAD_PROOF", sentence);
 }

@@ -1,4 +1,5 @@
-// A payment request: who asks for how much, for what, until when (docs/formats.md, section 13).
+// Parses and verifies payment requests, which state a payee, an amount, a reference and a deadline
+// (docs/formats.md, section 13).
 
 import { concat, equal, fromHex, tagged, toHex, utf8 } from "./bytes.js";
 import { hashBadge } from "./eip712.js";
@@ -16,38 +17,44 @@ const BREAK = /[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+/;
 const [BREAKS_MAX, LETTERS_MAX] = [256, 4_096];
 const wrong = (detail) => new Refused("BAD_FIELD", detail);
 
-/** The request of a text or a link, offline: its badge is checked against the bank's keys of genesis, which it may have replaced since. */
+/**
+ * Parses a request from a text or link, offline. Its payee credential (`badge`) is verified against
+ * the bank's genesis keys, which the bank may have replaced since.
+ */
 export function readRequest(text, network, nowMs = Date.now()) {
   const request = uncheckedRequest(text, network, nowMs);
-  if (!isSigned(request, bankOf(request, network), network)) throw notSigned(request, "of genesis");
+  if (!isSigned(request, bankOf(request, network), network)) throw notSigned(request, "genesis");
   return request;
 }
 
-/** The payee's bank, as the genesis document has it. */
+/** Returns the genesis entry of the payee's bank. */
 export const bankOf = ({ badge }, network) => network.genesis.participants.find(({ id }) => id === badge.bank);
 
-/** Whether `threshold` of these keys have signed the request's badge. */
+/** Returns whether at least `threshold` of `keys` have signed the request's payee credential. */
 export function isSigned({ badge }, { keys, threshold }, network) {
   const digest = hashBadge(network.separator, badge);
   return keys.filter((key) => badge.signatures.some((each) => verifySpend(key, digest, each))).length >= Number(threshold);
 }
 
-/** The refusal of a badge that these keys have not signed. */
+/** Returns the error for a payee credential that the bank's keys have not signed. */
 export function notSigned({ bank }, which) {
-  const advice = "Unless you have paid already, ask the payee for a request with a new badge";
-  return new Refused("BAD_SIGNATURE", `${bank} has not signed whose account this is with its keys ${which}: it may be anybody's. ${advice}`);
+  const advice = "Unless you have already paid, ask the payee for a request with a new badge";
+  return new Refused("BAD_SIGNATURE", `the payee credential (badge) is not signed with the ${which} keys of ${bank}, so the account's owner is unverified. ${advice}`);
 }
 
-/** The request of a text or a link. Who has signed its badge is for the caller to check. */
+/**
+ * Parses a request from a text or link. The caller must verify the signatures on its payee
+ * credential.
+ */
 export function uncheckedRequest(text, network, nowMs = Date.now()) {
   const request = decoded(text);
-  if (!isName(request.reference) || !isName(request.name)) throw wrong("the request has characters that do not show");
+  if (!isName(request.reference) || !isName(request.name)) throw wrong("the request contains non-printable characters");
   if (request.chain !== network.chain) throw new Refused("WRONG_CHAIN", "the request is for another network");
-  if (request.madeMs > nowMs + CLOCK_MS) throw wrong("the request was made in the future: check this machine's clock");
+  if (request.madeMs > nowMs + CLOCK_MS) throw wrong("the request is dated in the future; check this machine's clock");
   const bank = bankOf(request, network);
-  if (bank === undefined) throw wrong(`the badge is of bank ${request.badge.bank}, which is not listed`);
+  if (bank === undefined) throw wrong(`the payee credential (badge) names bank ${request.badge.bank}, which is not in the genesis file`);
   if (Number(request.badge.until_ms) < Math.min(nowMs, request.untilMs)) {
-    throw wrong("the badge has ended: ask the payee for a new request");
+    throw wrong("the payee credential (badge) has expired; ask the payee for a new request");
   }
   return { ...request, bank: bank.name };
 }
@@ -57,7 +64,7 @@ function decoded(text) {
   const plain = String(text).replace(/(?:%[0-9a-f]{2})+/gi, unescaped).toUpperCase();
   const pieces = plain.split(BREAK);
   const found = /(TALLYSTICK:)([A-Z2-7]+)/.exec(pieces.join(""));
-  if (found === null) throw wrong("this is not a payment request: it begins with TALLYSTICK:");
+  if (found === null) throw wrong("this is not a payment request; a request begins with TALLYSTICK:");
   // Words that follow the request are now joined to it. It ends at one of the breaks, and the
   // checksum shows at which.
   const [, scheme, letters] = found;
@@ -105,7 +112,10 @@ function fieldsOf([form, chain, badge, asset, amount, several, made, until, secr
   };
 }
 
-/** The id of a payer's attempt number 0, 1, …: every program of his makes the same ones. */
+/**
+ * Returns the idempotency key for a payer's attempt 0, 1, … Every client derives the same keys for
+ * the same payer.
+ */
 export const attemptId = ({ commitment }, payer, number, named = new Uint8Array()) =>
   tagged("payment-attempt", concat(arrayHead(4), binary(commitment), binary(fromHex(payer)), binary(named), integer(number)));
 

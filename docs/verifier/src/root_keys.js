@@ -1,4 +1,5 @@
-// Checks a badge against the root keys that its bank has today, as f+1 nodes tell them.
+// Verifies a payee credential (`badge`) against the current root keys of its bank, as reported by
+// f+1 nodes.
 
 import { fromHex, toHex } from "./bytes.js";
 import { abandoning } from "./gather.js";
@@ -7,26 +8,31 @@ import { Refused } from "./refused.js";
 import { bankOf, isSigned } from "./request.js";
 import { OutcomeUnknown } from "./unknown.js";
 
-/** So long after a bank has replaced its keys, the old ones may still be believed. */
+/**
+ * How long keys are cached. A bank's old keys may be trusted for this long after it replaces them.
+ */
 const REMEMBERED_MS = 60_000;
-/** How long nodes that lag are asked again, and how often. */
+/** How long to retry while nodes are catching up, and the interval between retries. */
 const [PATIENCE_MS, PAUSE_MS] = [15_000, 500];
-/** What a node of a release without the route says. */
+/** The result for a node whose release does not have the endpoint. */
 const TOO_OLD = "too old";
 const DENIED = ["UNAUTHENTICATED", "FORBIDDEN"];
 
-/** The same text for the same keys and threshold. */
+/** Returns a canonical string for a key set and threshold, for comparing responses. */
 const named = ({ keys, threshold }) => `${threshold} of ${keys.map(toHex).sort()}`;
 
 export class RootKeys {
   #remembered = new Map();
 
-  /** `needed`: how many of the nodes must say the same. */
+  /** `needed` is the number of nodes whose responses must match. */
   constructor(network, nodes, needed) {
     Object.assign(this, { network, nodes, needed });
   }
 
-  /** Whether today's keys have signed the request's badge. `OutcomeUnknown` if too few nodes tell them: an earlier call may have paid. */
+  /**
+   * Returns whether the bank's current keys have signed the request's credential. If too few nodes
+   * report the keys, throws `OutcomeUnknown`, because an earlier call may have paid.
+   */
   async haveSigned(request) {
     const bank = bankOf(request, this.network);
     const now = Date.now();
@@ -46,12 +52,13 @@ export class RootKeys {
         throw error;
       });
       said.push(root === TOO_OLD ? root : named(root));
-      if (root === TOO_OLD || said.filter((each) => each === said.at(-1)).length < this.needed) throw new Error("too few so far");
+      if (root === TOO_OLD || said.filter((each) => each === said.at(-1)).length < this.needed) throw new Error("not enough matching responses yet");
       return root;
     };
     const root = await abandoning(this.nodes, (nodes) => Promise.any(nodes.map(agreed))).catch(() => null);
     if (root !== null) return root;
-    // Nodes of an older release cannot tell. Then genesis counts, unless a single node knows other keys.
+    // Nodes of an older release cannot report keys. Fall back to the genesis keys, unless any node
+    // reports different ones.
     if (said.length >= this.needed && said.every((each) => each === TOO_OLD || each === named(bank))) return bank;
     const denials = errors.filter((each) => each instanceof Refused && DENIED.includes(each.code));
     if (denials.length >= this.needed) throw denials[0];
@@ -59,12 +66,12 @@ export class RootKeys {
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
       return this.#asked(bank, untilMs);
     }
-    const why = errors.at(-1)?.message ?? "they differ";
-    throw new OutcomeUnknown(`nothing was sent: too few nodes say which keys ${bank.name} has today (${why}); call the same again`);
+    const why = errors.at(-1)?.message ?? "their responses differ";
+    throw new OutcomeUnknown(`nothing was sent: too few nodes reported the current keys of ${bank.name} (${why}); repeat the same call`);
   }
 }
 
-/** One node's word about a bank's keys. */
+/** Fetches a bank's keys from one node. */
 async function told(node, bank) {
   const { status, bytes } = await node("GET", `/v1/banks/${bank.id}/keys`, null);
   if (status === 404) return TOO_OLD;

@@ -1,8 +1,10 @@
-// A small language of types: what a field may hold, how it is read from JSON, written to JSON, and encoded.
+// Schema types that define a field's valid values and how it is read from JSON, written to JSON and
+// encoded.
 //
-// Each type is { read(json, readable), write(value, readable), encode(value) } over the values that the verifier works
-// with: BigInt, Uint8Array, string, boolean, null, arrays, and plain objects by field name. A genesis file or a record's
-// (`readable`) has lower-case hex only and numbers where a receipt has names; a receipt's other spellings are refused by its text.
+// Each type is { read(json, readable), write(value, readable), encode(value) } over the verifier's
+// values: BigInt, Uint8Array, string, boolean, null, arrays and plain objects. Genesis and record
+// files (`readable`) allow only lowercase hex, and use numbers where receipts use names.
+// Non-canonical values in a receipt are detected afterwards, by comparing its text.
 
 import { concat, fromHex, toHex, utf8 } from "./bytes.js";
 import { absent, arrayHead, binary, integer, text as packedText, truth } from "./msgpack.js";
@@ -17,13 +19,16 @@ export const U63 = int(0n, 2n ** 63n - 1n);
 
 export function int(low, high) {
   const within = (value, where) => {
-    if (typeof value !== "bigint" || value < low || value > high) throw malformed(`${where}: not within its bounds`);
+    if (typeof value !== "bigint" || value < low || value > high) throw malformed(`${where}: expected an integer within the allowed range`);
     return value;
   };
   return { read: (json, readable, where) => within(json, where), write: (value) => value, encode: integer, within };
 }
 
-/** Minor units: a decimal string in a receipt, which a reader with doubles cannot round; a number in a genesis file. */
+/**
+ * An amount in minor units. Receipts use a decimal string, so that parsers that use doubles cannot
+ * round it; genesis files use a number.
+ */
 export function minor(low, high) {
   const plain = int(low, high);
   const read = (json, readable, where) => {
@@ -36,28 +41,28 @@ export function minor(low, high) {
 
 export function bytes(low, high = low) {
   const read = (json, readable, where) => {
-    if (typeof json !== "string" || !(readable ? LOWER_PAIRS : PAIRS).test(json)) throw malformed(`${where}: not hex`);
+    if (typeof json !== "string" || !(readable ? LOWER_PAIRS : PAIRS).test(json)) throw malformed(`${where}: expected a hex string`);
     const value = fromHex(json.replace(/[ \t\n\v\f\r]/g, ""));
-    if (value.length < low || value.length > high) throw malformed(`${where}: not of its length`);
+    if (value.length < low || value.length > high) throw malformed(`${where}: wrong length`);
     return value;
   };
   return { read, write: toHex, encode: binary };
 }
 
-/** `low` to `high` characters (code points), matching `pattern`. */
+/** A string of `low` to `high` code points that matches `pattern`. */
 export function text(low, high, pattern = /^/) {
   const read = (json, readable, where) => {
     const length = typeof json === "string" ? Array.from(json).length : -1;
-    if (length < low || length > high || !pattern.test(json)) throw malformed(`${where}: not such a text`);
+    if (length < low || length > high || !pattern.test(json)) throw malformed(`${where}: expected a string of the allowed length and format`);
     return json;
   };
   return { read, write: (value) => value, encode: (value) => packedText(utf8(value)) };
 }
 
-/** Exactly this number or text. */
+/** A number or string that must be one of `values`. */
 export function literal(type, ...values) {
   const read = (json, readable, where) => {
-    if (!values.includes(json)) throw malformed(`${where}: not a known value`);
+    if (!values.includes(json)) throw malformed(`${where}: unknown value`);
     return json;
   };
   return { ...type, read };
@@ -65,7 +70,7 @@ export function literal(type, ...values) {
 
 export const bool = {
   read: (json, readable, where) => {
-    if (typeof json !== "boolean") throw malformed(`${where}: not true or false`);
+    if (typeof json !== "boolean") throw malformed(`${where}: expected true or false`);
     return json;
   },
   write: (value) => value,
@@ -73,8 +78,9 @@ export const bool = {
 };
 
 /**
- * A number that a receipt writes as a name. The value is the name (or null); `numbers` is a Map from it. Numbers of the type
- * `later` stand for themselves: a later release knows what they mean, and this one has to read its receipts as well.
+ * An enum that receipts write by name. The value is the name or null, and `numbers` maps it to its
+ * number. Numbers of the type `later` are kept as numbers, so that this release can read receipts
+ * from later ones.
  */
 export function named(numbers, later = null) {
   const names = new Map(Array.from(numbers, ([name, number]) => [number, name]));
@@ -89,9 +95,9 @@ export function named(numbers, later = null) {
 
 export function list(item, low, high) {
   const read = (json, readable, where) => {
-    if (!Array.isArray(json)) throw malformed(`${where}: not a list`);
+    if (!Array.isArray(json)) throw malformed(`${where}: expected an array`);
     const values = json.map((each) => item.read(each, readable, where));
-    if (values.length < low || values.length > high) throw malformed(`${where}: too few or too many`);
+    if (values.length < low || values.length > high) throw malformed(`${where}: too few or too many items`);
     return values;
   };
   return {
@@ -109,14 +115,17 @@ export function optional(type) {
   };
 }
 
-/** All fields, no others. Encoded as an array in this order, after `tag` where the struct is one of several kinds. */
+/**
+ * An object with exactly these fields. It is encoded as an array in field order, preceded by `tag`
+ * if it is a variant of a union.
+ */
 export function struct(name, fields, tag = null) {
   const entries = Object.entries(fields);
   const head = concat(arrayHead(entries.length + (tag === null ? 0 : 1)), ...(tag === null ? [] : [integer(tag)]));
   return {
     fields,
     read(json, readable) {
-      if (!(json instanceof Map)) throw malformed(`${name}: not an object`);
+      if (!(json instanceof Map)) throw malformed(`${name}: expected an object`);
       if (json.size !== entries.length || !entries.every(([field]) => json.has(field))) {
         throw malformed(`${name}: a field is missing or unknown`);
       }

@@ -14,9 +14,14 @@ import { verifyReceipt } from "./verify.js";
 const PAYMENT_KINDS = ["TRANSFER", "PAYMENT"];
 const UNAUTHORISED = ["UNKNOWN_ACCOUNT", "WRONG_KEYS"];
 const NO_ID = [...UNAUTHORISED, "ID_TAKEN"];
-/** Answers by which a node says that it took nothing of a request. After any other, it may have. */
+/**
+ * HTTP statuses that guarantee that the node accepted nothing. After any other status, it may have.
+ */
 const NOT_TAKEN = [400, 401, 403, 413, 429];
-/** What a server says of an id, beside a receipt: never used; perhaps in a pruned block; used in a pruned block; nothing. */
+/**
+ * Lookup results other than a receipt: never used, possibly used in a pruned block, used in a
+ * pruned block, and no valid response.
+ */
 const [NEVER, PRUNED, USED, SILENT] = ["never", "pruned", "used", "silent"];
 
 export class ServerClient {
@@ -25,9 +30,12 @@ export class ServerClient {
     Object.assign(this, { network, nodes, books, account, needed });
   }
 
-  /** The same bytes to one node after the other, until one shows the receipt. `Refused` only if f+1 refuse them and none may have taken them. */
+  /**
+   * Submits the same bytes to one node after another until one returns the receipt. Throws
+   * `Refused` only if f+1 nodes refuse them and no node may have accepted them.
+   */
   async submit(raw, transfer, digest) {
-    let why = "too few nodes answered";
+    let why = "too few nodes responded";
     const refusals = [];
     let left = false;
     const outcome = await hedge(this.nodes, async (node) => {
@@ -49,21 +57,25 @@ export class ServerClient {
       return null;
     });
     if (outcome !== null) return outcome;
-    if (left || refusals.length < this.needed) throw new OutcomeUnknown(`not known yet (${why}): call the same again`);
+    if (left || refusals.length < this.needed) throw new OutcomeUnknown(`the outcome is not known yet (${why}); repeat the same call`);
     throw refusals[0];
   }
 
-  /** The verified outcome of a receipt about our payment. `sent`: its digest and bytes; null for whatever took the id. */
+  /**
+   * Verifies a receipt for this account and id, and returns its outcome. `sent` holds the submitted
+   * digest and bytes, or is null to accept any transaction with the id.
+   */
   #verified(document, { id }, sent) {
     const proof = proofFromBytes(utf8(`${write(document, 2)}\n`), "receipt");
     const verdict = verifyReceipt(proof, this.network);
-    if (!verdict.ok) throw new Error(`a node's receipt does not hold: ${verdict.checks.at(-1).sentence}`);
+    if (!verdict.ok) throw new Error(`a node's receipt failed verification: ${verdict.checks.at(-1).sentence}`);
     const { outcome, transaction } = proof;
     const ours = equal(outcome.id, id) && toHex(outcome.account) === this.account;
-    if (!ours || (sent !== null && !equal(outcome.digest, sent.digest))) throw new Error("a node gave another payment's receipt");
-    // Anybody can sign our digest with a key of his own and have that rejected, while our bytes may settle yet.
+    if (!ours || (sent !== null && !equal(outcome.digest, sent.digest))) throw new Error("a node returned the receipt of a different payment");
+    // Anyone can sign this digest with their own key and have that copy rejected, while the
+    // original may still settle.
     if (sent !== null && UNAUTHORISED.includes(verdict.reason) && toHex(encodeTransaction(transaction)) !== sent.raw) {
-      throw new Error("a node gave the receipt of a stranger's copy");
+      throw new Error("a node returned the receipt of a copy signed with other keys");
     }
     const paid = PAYMENT_KINDS.includes(transaction.kind) ? transaction : {};
     const moved = verdict.status === "SETTLED" && paid.asset ? (movedIn(outcome) ?? paid.amount_minor) : 0n;
@@ -85,8 +97,12 @@ export class ServerClient {
   }
 
   /**
-   * What ever took an id of ours; null if f+1 nodes, or the books where nodes have pruned, know of nothing. Throws if nobody can tell.
-   * Without `forEver`, the two days for which the ledger reserves an id do where nodes have pruned and there are no books.
+   * Returns the outcome of the transaction that used `id`. Returns null if f+1 nodes report it as
+   * unused, or the books service does where the nodes have pruned. Throws if that cannot be
+   * determined.
+   *
+   * Without `forEver`, if the nodes have pruned and there is no books service, it is enough that
+   * the id is unused within the two days for which the ledger reserves ids.
    */
   async lookUp(id, { forEver }) {
     const enough = (answers) => answers.filter((each) => each === NEVER || isOutcome(each)).length >= this.needed;
@@ -96,7 +112,7 @@ export class ServerClient {
     if (found) return found;
     if (count(NEVER) >= this.needed) return null;
     if (this.books.length > 0) {
-      const height = await this.#height(); // books that lag, or are being made anew, know of nothing either
+      const height = await this.#height(); // a lagging or rebuilding books service would report "unused"
       const ask = (each) => this.#asked(each, id, `?min_height=${height ?? 0}`);
       const kept = await gather(this.books, ask, { conclusive: isFinal });
       const remembered = latest(kept);
@@ -105,10 +121,13 @@ export class ServerClient {
     } else if (!forEver && count(USED) === 0 && count(NEVER, PRUNED) >= this.needed) {
       return null;
     }
-    throw new OutcomeUnknown("nothing was sent: nobody who answers can say whether this was paid before");
+    throw new OutcomeUnknown("nothing was sent: no reachable server could confirm whether this was already paid");
   }
 
-  /** A height that f+1 nodes have reached, so an honest one has; null if too few answer. */
+  /**
+   * Returns a height that f+1 nodes, and so one honest node, have reached, or null if too few
+   * respond.
+   */
   async #height() {
     const ask = async (node) => Number(parse((await node("GET", "/v1/status", null)).bytes).get("height"));
     const enough = (said) => said.filter(Number.isSafeInteger).length >= 2 * this.needed - 1;
@@ -122,7 +141,9 @@ export class ServerClient {
     return latest(await gather([...this.nodes, ...this.books], (each) => this.#asked(each, id), until));
   }
 
-  /** One server's verified receipt, or what it says instead. */
+  /**
+   * Looks up an id at one server. Returns the verified outcome, or NEVER, PRUNED, USED or SILENT.
+   */
   async #asked(server, id, query = "") {
     try {
       const { status, bytes } = await server("GET", `/v1/receipts/${this.account}/${toHex(id)}${query}`, null);

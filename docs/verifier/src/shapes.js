@@ -1,4 +1,5 @@
-// What stands in a genesis file, a receipt, an absence and a record, field by field (docs/formats.md, sections 2, 5, 6, 8 and 9); transactions are in `kinds.js`.
+// The schemas of genesis files, receipts, non-inclusion proofs and state records (docs/formats.md,
+// sections 2, 5, 6, 8 and 9). Transactions are in `kinds.js`.
 
 import { FIRST_BY_NUMBER, REASONS } from "./reasons.js";
 import { U16, U32, U63, bool, bytes, int, list, literal, minor, named, optional, struct, text } from "./schema.js";
@@ -17,9 +18,11 @@ export const MEMBER_ID = int(0n, 999n);
 const MINUTE = int(10n, 60_000n);
 
 const numbered = (first, all) => new Map(all.map((name, at) => [name, BigInt(first + at)]));
-/** Names in a receipt for numbers in the encoding: the first name is `first`, the next one more. */
+/** An enum whose names are numbered consecutively from `first`. */
 const names = (first, ...all) => named(numbered(first, all));
-/** The same, and after the last name numbers below `end`, which later releases name. */
+/**
+ * Like `names`, but also accepts higher numbers below `end`, which are reserved for later releases.
+ */
 const open = (first, end, ...all) => named(numbered(first, all), int(BigInt(first + all.length), end - 1n));
 
 const KINDS = [
@@ -36,7 +39,10 @@ const KINDS = [
   "ATTEST",
   "APPOINT",
 ];
-/** Kinds after these came with later releases: a file has their number and bytes. */
+/**
+ * The number of known kinds. Higher kinds are from later releases, and appear as a number and
+ * bytes.
+ */
 export const KINDS_NAMED = BigInt(KINDS.length);
 const rules = (last) => names(1, ...Array.from({ length: last }, (_, at) => `R${String(at + 1).padStart(2, "0")}`));
 const REASON_NUMBERS = new Map([[null, 0n], ...Array.from(REASONS.values(), (each) => [each.code, each.number])]);
@@ -209,7 +215,7 @@ export const OUTCOME_2 = struct("Outcome2", {
   findings_hash: bytes(0, 32),
 });
 
-// Section 5, and the absences of section 9.
+// Section 5, and the non-inclusion proofs of section 9.
 
 const STEP = struct("Step", { count: U63, siblings: bytes(15 * 32) });
 const STATE_PROOF = struct("StateProof", { bucket: bytes(0, 32 * 64), steps: list(STEP, 0, 64) });
@@ -243,7 +249,7 @@ export const RECORD = struct("ProvenRecord", {
   block: BLOCK_PROOF,
 });
 
-/** The transaction is an object of its own kind: `document.js` reads and writes it. */
+/** The schema of a non-inclusion proof. `document.js` supplies the transaction's schema. */
 export const absenceOf = (transaction) =>
   struct("Absence", {
     version: VERSION,

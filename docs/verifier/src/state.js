@@ -1,17 +1,22 @@
-// The certified state, a map from keys to records: what a proof of one record leads to (docs/formats.md, section 5).
+// Verifies proofs of single records in the certified state, a Merkle map from keys to records
+// (docs/formats.md, section 5).
 
 import { bigEndian, compare, equal, sha256, tagged, toHex } from "./bytes.js";
 
 const BUCKET_KEYS_MAX = 32;
 const NO_BLIND = new Uint8Array(32);
 
-/** Whether the state of `root` holds exactly `value` under `key`; null: holds nothing there. */
+/**
+ * Returns whether the state with `root` has exactly `value` under `key`. A null `value` checks that
+ * the key is absent.
+ */
 export function holds(root, key, value, proof, blind = NO_BLIND) {
   const place = sha256(key);
   const leaf = value === null ? null : tagged("leaf", blind, bigEndian(key.length, 2), key, value);
   const entries = entriesOf(proof.bucket);
   const path = toHex(place).slice(0, proof.steps.length);
-  // A bucket has one form: whole entries, ascending, each key once, all of them on the way that the steps take.
+  // A bucket must be canonical: complete entries with unique, ascending keys that all lie on the
+  // proof's path.
   if (entries === null || !entries.every(({ key: each }) => toHex(each).startsWith(path))) return false;
   const found = entries.find(({ key: each }) => equal(each, place))?.leaf ?? null;
   const said = leaf === null || found === null ? leaf === found : equal(leaf, found);
@@ -29,7 +34,10 @@ function entriesOf(bucket) {
   return ascending ? entries : null;
 }
 
-/** From the bucket upwards. A node over no more keys than a bucket holds would hide that a bucket must stand there: null. */
+/**
+ * Computes the root from the bucket upwards. Returns null if an inner node has so few keys that it
+ * should be a bucket.
+ */
 function rootAbove(place, { bucket, steps }, keys) {
   const nibbles = toHex(place);
   let below = BigInt(keys);

@@ -1,14 +1,14 @@
-// What a name may hold (docs/formats.md, section 3): characters that show, by one fixed table.
+// Validates names against the fixed table of printable characters (docs/formats.md, section 3).
 
 import { PRINTABLE } from "./printable.js";
 
-/** Where stretches of characters that show begin and end, in turn. */
+/** The alternating start and end (exclusive) of each range of printable characters. */
 const EDGES = PRINTABLE.trim().split(/\s+/).flatMap((stretch) => {
   const [first, last = first] = stretch.split("-");
   return [parseInt(first, 16), parseInt(last, 16) + 1];
 });
 
-/** True if every character shows or is a space, with no space at an end. */
+/** Returns whether every character is printable, with no leading or trailing space. */
 export const isName = (text) => [...text].every(shows) && !text.startsWith(" ") && !text.endsWith(" ");
 
 function shows(letter) {

@@ -1,4 +1,7 @@
-// The error of a payment whose outcome is open.
+// The error for a payment whose outcome is unknown.
 
-/** It may have been paid, or may be yet. Call the same again, with the error's `id` if it has one: never pay in another way instead. */
+/**
+ * The payment may have settled, or may still settle. Repeat the same call, with the error's `id` if
+ * it has one. Never pay by another method instead.
+ */
 export class OutcomeUnknown extends Error {}

@@ -1,20 +1,21 @@
-// Reads the one canonical encoding (docs/formats.md, section 1): integers as BigInt, texts, bytes, truths, lists.
+// Decodes the canonical msgpack encoding (docs/formats.md, section 1): integers as BigInt, strings,
+// bytes, booleans and arrays.
 
 import { malformed } from "./refused.js";
 
 const DEPTH_MAX = 8;
 
-/** The value of these bytes, and of nothing behind them. */
+/** Decodes exactly one value. Throws `Refused(MALFORMED)` if any bytes are left over. */
 export function unpacked(bytes) {
   const reader = { bytes, at: 0 };
   const value = next(reader, 0);
-  if (reader.at !== bytes.length) throw malformed("something follows the value");
+  if (reader.at !== bytes.length) throw malformed("unexpected data after the value");
   return value;
 }
 
 function next(reader, depth) {
   const head = number(reader, 1);
-  if (depth > DEPTH_MAX) throw malformed("nested too deeply");
+  if (depth > DEPTH_MAX) throw malformed("the value is nested too deeply");
   if (head < 0x80n) return head;
   if (head >= 0x90n && head < 0xa0n) return list(reader, head & 0xfn, depth);
   if (head >= 0xa0n && head < 0xc0n) return text(reader, head & 0x1fn);
@@ -37,13 +38,13 @@ function next(reader, depth) {
     case 0xdcn:
       return list(reader, number(reader, 2), depth);
     default:
-      throw malformed("not a value of ours");
+      throw malformed("unsupported msgpack type");
   }
 }
 
 function taken(reader, length) {
   const end = reader.at + Number(length);
-  if (end > reader.bytes.length) throw malformed("the bytes end too early");
+  if (end > reader.bytes.length) throw malformed("unexpected end of data");
   const bytes = reader.bytes.slice(reader.at, end);
   reader.at = end;
   return bytes;

@@ -1,11 +1,14 @@
-// What a record holds and what a rule saw, for people: each field of a record under its name (docs/formats.md, section 5), bytes as hex.
+// Formats state records and AML findings for display. Record fields are shown by name, and bytes as
+// hex (docs/formats.md, section 5).
 
 import { toHex } from "./bytes.js";
 
-/** A rule's window that begins when the account was opened. */
+/** The window length that means "since the account was opened". */
 const EVER_S = 2n ** 32n - 1n;
 
-/** The fields of a record of format 1 or 2, behind that number; by the first word of its key. */
+/**
+ * The field names that follow the format number (1 or 2) in a record, by the first part of its key.
+ */
 const FIELDS = {
   account: ["participant", "serial", "tier", "threshold", "keys", "balances", "sent"],
   asset: ["exponent", "issuer", "supply_cap_minor", "supply_minor"],
@@ -15,9 +18,9 @@ const FIELDS = {
   tier: ["tier", "since_height", "account", "id"],
   members: ["epoch", "governor", "members", "spares", "retired", "checkpoint_keys"],
 };
-/** Behind the fields of an account of which a payment has waited. */
+/** Additional fields of an account that has had a held or queued payment. */
 const WAITED = ["began", "ended"];
-/** The same of each entry in a field that is a list of them. */
+/** The field names of the entries in list-valued fields. */
 const ENTRIES = {
   balances: ["asset", "minor"],
   sent: ["asset", "by_hour"],
@@ -27,7 +30,9 @@ const ENTRIES = {
   retired: ["id", "vote_key", "tls_key_hash"],
 };
 
-/** [name, text] of each field; a single one, "held", of a record that has no names here. */
+/**
+ * Returns [name, text] for each field of a record, or a single "held" row if its layout is unknown.
+ */
 export function heldIn(key, bytes) {
   const value = decoded(bytes);
   const name = nameOf(key).split("/")[0];
@@ -46,11 +51,14 @@ function fieldText(name, field) {
 
 const textOf = (value) => (Array.isArray(value) ? `[${value.map(textOf).join(", ")}]` : value);
 
-/** Encoded bytes as lists of text; where they are no encoding, their hex. */
+/**
+ * Decodes msgpack into nested arrays of strings. Returns the bytes as hex if they cannot be
+ * decoded.
+ */
 function decoded(bytes) {
   let at = 0;
   function take(size) {
-    if (at + size > bytes.length) throw new RangeError("the value ends early");
+    if (at + size > bytes.length) throw new RangeError("unexpected end of data");
     at += size;
     return bytes.subarray(at - size, at);
   }
@@ -67,7 +75,7 @@ function decoded(bytes) {
     if (head >= 0xcc && head <= 0xcf) return String(number(2 ** (head - 0xcc)));
     if (head >= 0xd9 && head <= 0xdb) return text(number(2 ** (head - 0xd9)));
     if (head === 0xdc) return list(number(2));
-    throw new RangeError("no record of ours holds this");
+    throw new RangeError("unsupported msgpack type");
   }
 
   try {
@@ -86,10 +94,10 @@ const DECIMALS = new Map([
   ..."CLF UYW".split(" ").map((code) => [code, 4]),
 ]);
 
-/** An asset's decimal places. Those of one that genesis does not name follow from its code. */
+/** Returns an asset's decimal places, from the genesis document or else from its ISO 4217 code. */
 export const decimalsOf = (asset, assets) => Number(assets.find(({ code }) => code === asset)?.exponent ?? DECIMALS.get(asset) ?? 2);
 
-/** An amount with all of its asset's decimals. */
+/** Formats an amount with all of its asset's decimal places. */
 export function amountOf(minor, asset, assets) {
   const decimals = decimalsOf(asset, assets);
   const digits = String(minor).padStart(decimals + 1, "0");
@@ -97,7 +105,10 @@ export function amountOf(minor, asset, assets) {
   return `${whole}${decimals === 0 ? "" : `.${digits.slice(-decimals)}`} ${asset}`;
 }
 
-/** What a rule saw, as a name and a sentence. `amount` writes minor units of the payment's asset. */
+/**
+ * Returns a label and a description for an AML finding. `amount` formats minor units of the
+ * payment's asset.
+ */
 export function sawIn(finding, amount) {
   const { rule, version, outcome, unit = "MINOR", window_s: window = 0n } = finding;
   const write = { MINOR: amount, COUNT: String, BASIS_POINTS: (part) => `${part} bp`, SECONDS: (time) => `${time} s` }[unit];
@@ -107,7 +118,7 @@ export function sawIn(finding, amount) {
   return [`rule ${rule}`, `version ${version}, ${outcome}: saw ${saw}${over} of ${threshold}`];
 }
 
-/** The key of a record as people write it: `account/` and hex, `asset/USD`, `rules`. */
+/** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */
 export function nameOf(key) {
   const name = Array.from(key, (byte) => String.fromCharCode(byte)).join("");
   for (const of of ["account/", "tier/"]) if (name.startsWith(of)) return `${of}${toHex(key.subarray(of.length))}`;

@@ -1,4 +1,4 @@
-// Two files in, one plain answer out: the same for the page, for node and for a test.
+// Verifies a proof file against a genesis file. The page, the npm package and the tests all use it.
 
 import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes } from "./document.js";
 import { Refused } from "./refused.js";
@@ -8,8 +8,9 @@ const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT"];
 const VERIFY = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyRecord };
 
 /**
- * { refused: { file: "genesis" | "receipt" | "absence" | "record", code, detail } } where a file cannot be read, else the verdict of `verify.js`.
- * An error that is not `Refused` is a fault of this program, and is thrown.
+ * Returns the verification result from `verify.js`, or { refused: { file, code, detail } } if a
+ * file cannot be parsed. `file` is "genesis", "receipt", "absence" or "record". Any error other
+ * than `Refused` is a bug, and is thrown.
  */
 export function verdictOf(proofBytes, genesisBytes) {
   const network = readAs("genesis", () => networkOf(genesisFromBytes(genesisBytes)));
@@ -28,7 +29,7 @@ export function paymentVerdictOf(proofBytes, genesisBytes) {
   return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, paid };
 }
 
-/** The same for one network and many proofs. */
+/** Like `verdictOf`, for a network whose genesis file has already been parsed. */
 export function verdictIn(network, proofBytes) {
   const kind = kindOf(proofBytes);
   const proof = readAs(kind, () => (kind === "record" ? recordFromBytes(proofBytes) : proofFromBytes(proofBytes, kind)));

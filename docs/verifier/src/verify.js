@@ -1,7 +1,9 @@
-// A proof and the genesis document in, a verdict with its reasons out (docs/formats.md, the end of section 9).
+// Verifies a proof against the genesis document, check by check (docs/formats.md, end of section
+// 9).
 //
-// Every check says in one sentence why it holds; the first that fails ends the verdict, which then claims nothing. Names
-// and sentences are those of `tallystick receipt verify`, so that a test can hold the two verifiers against each other.
+// Each check reports its result in one sentence. Verification stops at the first failure, and the
+// result then asserts nothing. Check names and messages are the same as those of
+// `tallystick receipt verify`, so that tests can compare the two verifiers.
 
 import { absenceSteps } from "./absence.js";
 import { compare, concat, equal, tagged, toHex } from "./bytes.js";
@@ -26,7 +28,10 @@ const ASSURANCE = { pbft: "BFT", raft: "CFT" };
 const SUITE_SECP256K1_EIP712 = 0n;
 const SIGNATURES_MAX = 10;
 
-/** What follows from the genesis document: its hash, chain and first members; `Refused(BAD_FIELD)` if it names no set. */
+/**
+ * Derives a network's hash, chain id and first validator set from its genesis document. Throws
+ * `Refused(BAD_FIELD)` if the set is invalid.
+ */
 export function networkOf(genesis) {
   const hash = tagged("genesis", GENESIS.encode(genesis));
   const number = BigInt(`0x${toHex(tagged("chain-id", hash).subarray(0, 8))}`);
@@ -35,7 +40,10 @@ export function networkOf(genesis) {
   return { genesis, hash, chain, members, separator: domainSeparator(chain, hash) };
 }
 
-/** The verdict: { ok, exit_code, checks: [{ name, ok, sentence }], assurance, height, time_ms, status, reason, consumed }. */
+/**
+ * Verifies a receipt. Returns { ok, exit_code, checks, assurance, height, time_ms, status, reason,
+ * consumed }, where each check is { name, ok, sentence }.
+ */
 export function verifyReceipt(receipt, network) {
   const { status, reason } = receipt.outcome;
   const verdict = verdictOn(receipt.block, network, transactionSteps(receipt, network));
@@ -45,11 +53,11 @@ export function verifyReceipt(receipt, network) {
   return { ...verdict, exit_code: exitCode, status, reason: code, consumed: !BYTES_ONLY.includes(code) };
 }
 
-/** The same of a payment that was never ordered; `status`, `reason` and `consumed` are null. */
+/** Verifies a non-inclusion proof. In the result, `status`, `reason` and `consumed` are null. */
 export const verifyAbsence = (absence, network) =>
   verdictOn(absence.proof.block, network, absenceSteps(absence, network));
 
-/** The same of what stood under one key of the state after a block, or that nothing did. */
+/** Verifies the value of one key in the state after a block, or that the key is absent. */
 export function verifyRecord({ key, value, blind, state, block }, network) {
   function stands() {
     expect(value !== null || blind.every((byte) => byte === 0), "the blinding value must be zero for a record that does not exist");
@@ -61,7 +69,7 @@ export function verifyRecord({ key, value, blind, state, block }, network) {
   return verdictOn(block, network, [["state", stands]]);
 }
 
-/** What a quorum signed for `block`, and `steps` that lead from there to what the file says. */
+/** Verifies that a quorum certified `block`, and then runs the proof-specific `steps`. */
 function verdictOn(block, network, steps) {
   const form = ["form", () => "every field is of its type and within its bounds"];
   const checks = run([form, ...blockSteps(block, network), ...steps]);
@@ -85,7 +93,8 @@ function run(steps) {
   return checks;
 }
 
-// The block: this network's header, one link, a quorum over it or over a later one.
+// Block checks: the header is for this network, and a quorum certified its block hash or a later
+// one.
 
 function blockSteps(block, network) {
   let members = network.members;
@@ -155,7 +164,7 @@ function checkLink({ header, result, anchor, certificate }, network, members) {
   return `link ${toHex(link)} stands in the history that height ${size} signs`;
 }
 
-/** A quorum of `members` signed to commit exactly this header's place. */
+/** Checks that a quorum of `members` voted COMMIT for this header's epoch, height and parent. */
 function checkSigned(certificate, header, { chain, genesis }, members) {
   expect(certificate.phase === "COMMIT", "the certificate does not commit, it only prepares");
   expect(certificate.epoch === header.epoch, "the certificate is of another epoch");
@@ -167,7 +176,7 @@ function checkSigned(certificate, header, { chain, genesis }, members) {
   return `members ${signers} signed to commit height ${header.height}; ${need} are needed`;
 }
 
-// The receipt: the payer's own bytes, in the block's order, with the outcome the quorum signed.
+// Receipt checks: the payer's transaction is in the block, with the outcome that the quorum signed.
 
 function transactionSteps(receipt, network) {
   const { transaction, outcome, block } = receipt;
@@ -207,7 +216,9 @@ function checkNetwork(transaction, header, { chain, genesis }, waited) {
   return "the transaction's bytes are canonical, for this network, and within its deadline";
 }
 
-/** Of a kind that came with a later release: the beginning of the bytes, which all kinds have. */
+/**
+ * Checks a transaction of a kind from a later release, using only the prefix that all kinds share.
+ */
 function checkLater(raw, { kind, account, id }, { chain, genesis }) {
   const foreign = "the transaction is for another network, or not the outcome's";
   expect(typeof kind === "bigint", foreign); // the outcome's kind has a name, so it is not the transaction's
@@ -245,7 +256,10 @@ function checkSignatures(witnesses, digest) {
   return `signed by ${witnesses.map(({ key }) => toHex(key)).join(", ")}`;
 }
 
-/** The block ordered the bytes, or, of a payment that waited, does not claim to. */
+/**
+ * Checks that the block includes the transaction or, if it was held or queued earlier, has no path
+ * for it.
+ */
 function checkOrdered(bodyId, { outcome, transaction_path: path, block }, waited) {
   if (!waited) return checkPath("transaction", bodyId, outcome.index, path, block.header.tx_root);
   expect(path.length === 0, "the payment waited, so this block did not order it");
