@@ -116,8 +116,8 @@ BLOCK = json.loads((Path(__file__).parents[2] / "vectors" / "formats.json").read
 TEXTS = [BLOCK["evidence"]["commits_file"], BLOCK["evidence_epoch_1_file"]]
 DOCUMENTS = [json.loads(text) for text in TEXTS]
 SENTENCES = [
-    "member 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0",
-    "member 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1",
+    "validator 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0",
+    "validator 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1",
 ]
 
 

@@ -55,7 +55,7 @@ def test_a_payment_is_given_as_settlement_needs_it() -> None:
         ("1250.75", "1250,75", "'1250,75' is not a number"),
         ("1250.75", "-5", "is negative"),
         ("1250.75", "0.00", "is nothing: a payment moves money"),
-        ("1250.75", "99999999999999999.9", "exceeds the largest supported amount"),
+        ("1250.75", "99999999999999999.9", "above the largest amount"),
         ("<TwnNm>Paris</TwnNm>", "", f"{PAYMENT}/Cdtr/PstlAdr/TwnNm (line 1): is missing"),
         ("</Ctry>", "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>", "stands 3 times"),
         ("<Ctry>FR</Ctry>", "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>", "repeats the town"),

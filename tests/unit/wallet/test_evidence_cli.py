@@ -65,14 +65,14 @@ def test_machines_get_every_part_of_it(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "why"),
     [
-        ('"signer": 101', '"signer": 100', "statements: 100 is no member of that epoch"),
-        ('"signer": 101', '"signer": 0', "statements: a signature is not member 0's"),
-        ('"view": 0', '"view": 1', "statements: a signature is not member 101's"),
-        ('"epoch": 1', '"epoch": 0', "statements: it is about epoch 0"),
+        ('"signer": 101', '"signer": 100', "statements: node 100 is not a validator in that epoch"),
+        ('"signer": 101', '"signer": 0', "statements: a signature was not made by validator 0"),
+        ('"view": 0', '"view": 1', "statements: a signature was not made by validator 101"),
+        ('"epoch": 1', '"epoch": 0', "statements: the evidence is for epoch 0"),
         ('"name": "node-2"', '"name": "node-3"', "members: the block that closes epoch 0 names"),
         ('"kind": "PREPARE"', '"kind": "PREPARF"', "kind: unknown name"),
-        ('"lane": 0', '"lane": 0,,', "not JSON"),
-        ('"lane"', '"lame"', "Evidence: missing or unknown: lame, lane"),
+        ('"lane": 0', '"lane": 0,,', "the file is not JSON"),
+        ('"lane"', '"lame"', "Evidence: missing or unknown fields: lame, lane"),
     ],
 )
 def test_a_changed_file_proves_nothing_and_says_why(
@@ -106,7 +106,7 @@ def test_another_networks_genesis_file_convicts_nobody(folder: Path) -> None:
     document["created_ms"] += 1
     genesis.write_text(json.dumps(document, indent=2) + "\n")
     assert "different network" in run(folder, 0).stderr
-    assert "different network" in run(folder, 1).stderr
+    assert "another network" in run(folder, 1).stderr
 
 
 def test_a_path_that_is_wrong_is_a_wrong_command_line_and_no_verdict(folder: Path) -> None:

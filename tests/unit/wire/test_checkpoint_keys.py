@@ -50,25 +50,27 @@ def test_a_document_with_a_key_for_each_member_is_sound_and_comes_back_from_both
 
 def test_a_key_too_few_and_keys_in_another_order_are_named() -> None:
     keys = GOOD.checkpoint_keys
-    assert "one for each member" in faults(*keys[:-1])
-    assert "one for each member" in faults(*keys[::-1])
-    assert "one for each member" in faults(*keys[:-1], replace(keys[-1], member=NodeId(77)))
+    assert "one checkpoint key per validator" in faults(*keys[:-1])
+    assert "one checkpoint key per validator" in faults(*keys[::-1])
+    assert "one checkpoint key per validator" in faults(
+        *keys[:-1], replace(keys[-1], member=NodeId(77))
+    )
 
 
 def test_a_key_that_stands_twice_is_named() -> None:
     first, *rest = GOOD.checkpoint_keys
     copied = replace(first, member=rest[0].member)
-    assert "stands 2 times" in faults(first, copied, *rest[1:])
+    assert "appears 2 times" in faults(first, copied, *rest[1:])
 
 
 def test_a_key_that_is_no_point_and_a_proof_of_another_key_are_named() -> None:
     first, second, *rest = GOOD.checkpoint_keys
     for bad in (b"\xc0" + bytes(47), b"\xff" * 48, bytes(48), first.key[:-1] + b"\0"):
-        assert "is not the encoding of a key" in faults(replace(first, key=bad), second, *rest)
+        assert "is not a valid BLS12-381 key" in faults(replace(first, key=bad), second, *rest)
     stolen = replace(first, possession=second.possession)
-    assert "does not prove possession" in faults(stolen, second, *rest)
+    assert "invalid proof of possession" in faults(stolen, second, *rest)
     signed = replace(first, possession=SECRETS[0].sign(first.key))
-    assert "does not prove possession" in faults(signed, second, *rest)
+    assert "invalid proof of possession" in faults(signed, second, *rest)
 
 
 def test_a_key_file_is_made_once_and_signs_until_it_is_sealed(tmp_path: Path) -> None:
