@@ -8,6 +8,9 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from operator import is_not
 from typing import Final
 
 import structlog
@@ -23,6 +26,9 @@ LIAR_REST_S: Final = 600.0
 """Somebody must look at such a node; until then it costs a question in ten minutes."""
 BEHIND_S: Final = 30.0
 """For so long a node that lags is asked after those that do not."""
+HEDGE_S: Final = 2.0
+"""How long to wait for the newest block before a further node is queried in parallel. An idle
+network makes one a second, and clients wait only five seconds for the books service to index it."""
 
 log = structlog.get_logger("tallystick.books")
 
@@ -63,24 +69,64 @@ class Source:
     """All nodes that may be asked."""
 
     def __init__(
-        self, nodes: Sequence[Node], clock_s: Callable[[], float] = time.monotonic
+        self,
+        nodes: Sequence[Node],
+        clock_s: Callable[[], float] = time.monotonic,
+        hedge_s: float = HEDGE_S,
     ) -> None:
         """`nodes`: the best first."""
         self._all = [Candidate(node) for node in nodes]
         self._clock_s = clock_s
+        self._hedge_s = hedge_s
+        self._tip: int | None = None
+        """The height in the last response; None if the last request failed."""
 
     async def ask(self, first: int, wait_ms: int) -> Given:
         """The next answer about blocks from `first` on, whoever gives it. `HistoryGone` if nobody can."""
         while True:
             chosen = await self._choose(first)
-            found = await self._asked(chosen, first, wait_ms)
-            if found is None:
-                continue
-            if found.run is None:
-                # An idle network makes a block a second, so this node may stand still while others go on.
-                self.behind(chosen, f"it stands at block {found.height}")
-                self._rest(chosen, REST_S)
-            return found
+            # Hedge only at the tip: two large responses could both time out on a slow link.
+            is_at_tip = self._tip is not None and self._tip <= first
+            found = await self._hedged(chosen, first, wait_ms, self._hedge_s if is_at_tip else None)
+            self._tip = None if found is None else found.height
+            if found is not None:
+                return found
+
+    async def _hedged(
+        self, chosen: Candidate, first: int, wait_ms: int, hedge_s: float | None
+    ) -> Given | None:
+        """Query `chosen`, and a further node after each `hedge_s` without a response.
+
+        Returns the first response with blocks, else one without blocks, else None.
+        """
+        running = {asyncio.create_task(self._asked(chosen, first, wait_ms)): chosen}
+        unasked = [each for each in self._all if each is not chosen]
+        empty: Given | None = None
+        try:
+            while running:
+                done, _ = await asyncio.wait(
+                    running, timeout=hedge_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    found = task.result()
+                    if found is not None and found.run is not None:
+                        for overtaken in takewhile(partial(is_not, found.by), running.values()):
+                            self.behind(overtaken, f"{found.by.name} responded sooner")
+                        return found
+                    del running[task]
+                    if found is not None:
+                        # An idle network makes a block a second, so the others may have moved on.
+                        self.behind(found.by, f"it stands at block {found.height}")
+                        self._rest(found.by, REST_S)
+                        empty = found
+                if not done and (spare := self._best(unasked, first)) is not None:
+                    unasked = [each for each in unasked if each is not spare]
+                    running[asyncio.create_task(self._asked(spare, first, wait_ms))] = spare
+            return empty
+        finally:
+            for task in running:
+                task.cancel()
+            await asyncio.gather(*running, return_exceptions=True)
 
     async def again(self, given: Given, first: int) -> bytes | None:
         """What the same node says about blocks from another height on."""
@@ -104,11 +150,15 @@ class Source:
             whole = [each for each in self._all if each.whole_from <= first]
             if not whole:
                 raise HistoryGone(self._gone(first))
-            now_s = self._clock_s()
-            ready = [each for each in whole if each.rests_until_s <= now_s]
-            if ready:
-                return min(ready, key=lambda each: max(0.0, each.behind_until_s - now_s))
-            await asyncio.sleep(min(each.rests_until_s for each in whole) - now_s)
+            if (best := self._best(whole, first)) is not None:
+                return best
+            await asyncio.sleep(min(each.rests_until_s for each in whole) - self._clock_s())
+
+    def _best(self, nodes: Sequence[Candidate], first: int) -> Candidate | None:
+        """Return the preferred node that has block `first` and is not backing off, or None."""
+        now_s = self._clock_s()
+        ready = [each for each in nodes if each.whole_from <= first and each.rests_until_s <= now_s]
+        return min(ready, key=lambda each: max(0.0, each.behind_until_s - now_s), default=None)
 
     async def _asked(self, chosen: Candidate, first: int, wait_ms: int) -> Given | None:
         try:
