@@ -163,8 +163,10 @@ class NotSent(NotTaken, Refused):
     reason: RejectReason
     detail: str
 
-    def __init__(self, reason: RejectReason, detail: str = "", **facts: object) -> None:
-        super().__init__(reason, detail)
+    def __init__(
+        self, reason: RejectReason, detail: str = "", *, hint: str = "", **facts: object
+    ) -> None:
+        super().__init__(reason, detail, hint=hint)
         self.facts = facts
 
 

@@ -43,6 +43,9 @@ REFUNDS_MAX: Final = 1_000
 """Tries at giving back parts of one payment; each further one asks about all before it."""
 
 NOT_OURS: Final = "only a payment that came in here can be refunded"
+NEW_NAME_HINT: Final = (
+    "To refund a further part, pass a new name (`name=`, or `--name`). Nothing was sent."
+)
 NOT_PROVEN: Final = "the books told a payment that no receipt proves: nothing was sent"
 
 
@@ -81,7 +84,7 @@ async def refund(
             if isinstance(found, Settled | Interim):
                 given = _amount_minor(found)
                 if named_by(decode(found.receipt.transaction)) == named:
-                    return _repeated(_same(found, wish_minor or await left_minor()), may_wait)
+                    return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
                 given_minor += given
                 last = last if isinstance(last, Interim) else found
             continue
@@ -244,7 +247,10 @@ def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest |
     if payment.request and name:
         known = request or wallet.books.orders.find(payment.request)
         if known is None or known.commitment != payment.request:
-            detail = "to name a refund, pass the text of the request that was paid"
+            detail = (
+                "to name a refund, pass the text of the request that was paid "
+                "(`request=`, or `--request`)"
+            )
             raise Refused(RejectReason.BAD_FIELD, detail)
         secret = known.secret
     return refund_label(payment.place, name, secret)
@@ -258,9 +264,11 @@ def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: 
     return wish_minor or left_minor
 
 
-def _same(found: Settled | Interim, wish_minor: int) -> Settled | Interim:
+def _same(found: Settled | Interim, wish_minor: int, name: str) -> Settled | Interim:
     """Return the refund that was made under the same name. `NotSent` if it was of another amount, such as a part where all the rest is meant."""
     if wish_minor == found.amount_minor:
         return found
-    detail = f"{found.amount} {found.asset} were refunded under this name before: give each part a name of its own"
-    raise NotSent(RejectReason.ID_TAKEN, detail)
+    how = "under this name" if name else "without a name"
+    held = " (held for manual review)" if isinstance(found, Interim) else ""
+    detail = f"{found.amount} {found.asset} were refunded {how} before{held}"
+    raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

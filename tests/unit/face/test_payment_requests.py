@@ -161,8 +161,12 @@ async def test_a_part_that_was_given_back_does_not_pass_for_the_whole(
         await till.customer.pay_request(str(till.shop.request("3.00", "USD", "order-1006")))
         payment = await till.next()
         assert await till.shop.refund(payment, "1.00")
-        with pytest.raises(NotSent, match=r"1\.00 USD were refunded under this name"):
+        with pytest.raises(NotSent, match=r"1\.00 USD were refunded without a name") as refused:
             await till.shop.refund(payment)
+        assert "name=" in refused.value.hint
+        rest = await till.shop.refund(payment, name="rest")
+        assert isinstance(rest, Settled)
+        assert str(rest.amount) == "2.00"
 
 
 async def test_books_that_show_no_receipt_are_believed_only_by_a_token_that_sees_none(
