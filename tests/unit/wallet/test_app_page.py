@@ -35,7 +35,7 @@ def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
         check=False,
     )  # fmt: skip
     assert len(files["shop.py"].splitlines()) < 100
-    assert "5 passed" in done.stdout, done.stdout + done.stderr
+    assert "6 passed" in done.stdout, done.stdout + done.stderr
 
 
 RECEIPT_TEST = """
@@ -110,11 +110,12 @@ import shutil
 from contextlib import asynccontextmanager
 
 import pytest
+from aiohttp.test_utils import make_mocked_request
 from open_shop import open_shop
 from shop import RETURNED, Shop
 
 from tallystick import Wallet
-from tallystick.errors import Denied
+from tallystick.errors import Denied, Unreachable
 from tallystick.testing import free_base_port
 
 
@@ -122,6 +123,42 @@ def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallys
     tallystick_network.raise_level()
     tallystick_network.start_books()
     asyncio.run(asyncio.wait_for(sell(tallystick_network, tmp_path), 120))
+
+
+def test_a_rejected_refund_is_not_retried_and_the_page_survives_an_outage(tallystick_network, tmp_path):
+    tallystick_network.raise_level()
+    tallystick_network.start_books()
+    asyncio.run(asyncio.wait_for(fail(tallystick_network, tmp_path), 120))
+
+
+async def fail(network, home):
+    account, key = await open_shop(network.folder, home, "a long password")
+    async with worker(network, home, account, key) as shop:
+        request = shop.wallet.request("9.00", "USD", "tea", badge=shop.badge)
+        shop.sql("INSERT INTO orders VALUES ('k', ?, ?)", str(request), request.commitment)
+        network.fund(network.account("bank-c"), "9.00", "USD")
+        async with network.wallet("bank-c") as customer:
+            assert await customer.pay_request(request)
+        await shop.handled.get()
+        assert await shop.wallet.pay(network.account("bank-c"), "9.00", "USD")
+        shop.sql(RETURNED, "k")
+        for _ in range(3):
+            await shop.refund_owed()
+        assert len(await shop.wallet.history(status="rejected")) == 1
+        [(problem,)] = shop.sql("SELECT problem FROM owed")
+        assert "INSUFFICIENT_FUNDS" in problem
+
+        network.fund(shop.wallet.account, "9.00", "USD")
+        shop.sql("UPDATE owed SET problem = NULL")
+        await shop.refund_owed()
+        assert shop.sql("SELECT * FROM owed") == []
+
+        async def unreachable(text):
+            raise Unreachable("the books service is down")
+
+        shop.wallet.request_status = unreachable
+        page = await shop.show(make_mocked_request("GET", "/orders/k", match_info={"key": "k"}))
+        assert "being checked" in page.text
 
 
 @asynccontextmanager
