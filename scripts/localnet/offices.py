@@ -176,7 +176,7 @@ def found_offices(network: LocalNetwork, bics: Iterable[str]) -> list[Office]:
 
 async def exchange_cards(offices: Sequence[Office]) -> None:
     """Create each gateway's descriptor and make the other gateways trust it, as
-    `tallystick iso card` and `iso know` do.
+    `tallystick iso card` and `iso trust` do.
     """
     settings = {each.bank: load_config(each.folder / "iso.toml") for each in offices}
     for each in offices:

@@ -157,7 +157,7 @@ def test_a_token_for_a_customers_app_is_bound_to_his_accounts(made: Path) -> Non
         ),
         (
             ["--subject", "x", "--scope", "fly"],
-            "--scope takes submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; got fly",
+            "--scope must be one of submit, read:own, read:all, read:accounts, read:metrics, operate, gateway, compliance; got fly",
         ),
         (["--subject", "", "--scope", "submit"], "--subject must be 1 to 128 characters"),
         (
@@ -223,14 +223,14 @@ def test_ports_beyond_the_last_are_refused_before_anything_is_made(tmp_path: Pat
 @pytest.mark.parametrize(
     ("engine", "members", "sentence"),
     [
-        ("pbft", 1, "none of 1 members failing, none of them by lying"),
-        ("pbft", 2, "none of 2 members failing, none of them by lying"),
-        ("pbft", 3, "1 of 3 members failing, none of them by lying"),
-        ("pbft", 4, "1 of 4 members failing, 1 of them by lying"),
-        ("pbft", 6, "2 of 6 members failing, 1 of them by lying"),
-        ("raft", 3, "1 of 3 members failing, none of them by lying"),
-        ("raft", 4, "1 of 4 members failing, none of them by lying"),
-        ("raft", 5, "2 of 5 members failing, none of them by lying"),
+        ("pbft", 1, "none of 1 validators failing, none of them malicious"),
+        ("pbft", 2, "none of 2 validators failing, none of them malicious"),
+        ("pbft", 3, "1 of 3 validators failing, none of them malicious"),
+        ("pbft", 4, "1 of 4 validators failing, 1 of them malicious"),
+        ("pbft", 6, "2 of 6 validators failing, 1 of them malicious"),
+        ("raft", 3, "1 of 3 validators failing, none of them malicious"),
+        ("raft", 4, "1 of 4 validators failing, none of them malicious"),
+        ("raft", 5, "2 of 5 validators failing, none of them malicious"),
     ],
 )
 def test_a_network_is_told_what_it_tolerates(

@@ -58,7 +58,7 @@ def test_a_peer_that_is_down_is_named_with_its_address(network: Path) -> None:
     _, said = doctor(network)
     port = load_config(network / "nodes" / "bank-a" / "node.toml").peers[0].port
     assert said["peer bank-b"]["verdict"] == "look"
-    assert f"127.0.0.1:{port} does not answer" in said["peer bank-b"]["says"]
+    assert f"127.0.0.1:{port} does not respond" in said["peer bank-b"]["says"]
 
 
 def test_a_damaged_file_is_one_line_and_the_exit_code_says_so(network: Path) -> None:
@@ -66,7 +66,7 @@ def test_a_damaged_file_is_one_line_and_the_exit_code_says_so(network: Path) -> 
     done, said = doctor(network)
     assert done.exit_code == 1
     assert said["configuration"]["verdict"] == "mend"
-    assert said["certificate"]["says"].startswith("could not be looked at")
+    assert said["certificate"]["says"].startswith("could not be checked")
 
 
 def test_who_may_not_see_a_nodes_files_hears_that_and_no_all_clear() -> None:
@@ -110,5 +110,5 @@ def test_files_that_root_has_left_in_a_services_data_are_found(network: Path) ->
     (node / "data" / "ledger").mkdir()
     _, said = doctor(network)
     assert said["owner"]["verdict"] == "mend"
-    assert "data/ledger is root's" in said["owner"]["says"]
+    assert "data/ledger belongs to root" in said["owner"]["says"]
     assert said["owner"]["do"].startswith("tallystick node install --config ")
