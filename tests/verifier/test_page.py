@@ -214,7 +214,7 @@ def test_a_payment_that_waits_is_never_shown_as_its_end(opened: tuple[Page, Seen
     drop(tab, "genesis", genesis_of(case))
     drop(tab, "receipt", file_of(case))
     expect(tab.locator("#verdict.interim")).to_have_text(
-        "VERIFIED AS OF HEIGHT 1 ONLY, assurance BFT: queued (INSUFFICIENT_FUNDS). This is not the payment's end"
+        "VERIFIED AS OF HEIGHT 1 ONLY, assurance BFT: queued (INSUFFICIENT_FUNDS). This outcome is not final"
     )
     assert seen.errors == []
 
