@@ -287,7 +287,7 @@ def test_a_wrong_configuration_is_explained_fault_by_fault(tmp_path: Path) -> No
     result = RUNNER.invoke(node_app, ["run", "--config", str(path)])
     assert result.exit_code == 1
     assert f"error: {path}: speed: unknown setting" in result.stderr
-    assert f"error: {path}: id: is 'x', wants a whole number" in result.stderr
+    assert f"error: {path}: id: is 'x', expected an integer" in result.stderr
 
 
 def test_the_wrong_command_for_a_role_says_which_is_right(made: Path) -> None:
