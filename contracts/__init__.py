@@ -1,6 +1,6 @@
 """The ledger's state transition function: pure, integer-only and defined for every valid block.
 
-Start reading at `tallystick.contracts.machine`. `DESIGN.md` gives an overview.
+Start reading at `tallystick.contracts.state_machine`. `DESIGN.md` gives an overview.
 """
 
 from tallystick.contracts.deadlines import (
@@ -10,8 +10,7 @@ from tallystick.contracts.deadlines import (
     reserved_since_ms,
     settle_by_passed,
 )
-from tallystick.contracts.first_state import first_state
-from tallystick.contracts.machine import check_block, execute_block, work_of
+from tallystick.contracts.genesis_state import first_state
 from tallystick.contracts.state import (
     Account,
     BlockInput,
@@ -22,6 +21,7 @@ from tallystick.contracts.state import (
     asset_key,
     participant_key,
 )
+from tallystick.contracts.state_machine import check_block, execute_block, work_of
 
 __all__ = [
     "Account",

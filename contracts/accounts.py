@@ -3,16 +3,16 @@
 The ledger derives an account id from (participant, serial), so the id cannot be chosen and does not
 change with the keys. After a key replacement, a payment signed with the old keys is rejected with
 WRONG_KEYS and does not use up its id, so it can be signed again with the new keys and the same id.
-Keys and threshold are validated before ordering, in `tallystick.network.wire.transactions.fields`.
+Keys and threshold are validated before ordering, in `tallystick.network.wire.transactions.field_checks`.
 
-Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.changes`.
+Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.governance`.
 """
 
 from msgspec.structs import replace
 
-from tallystick.contracts import decisions
-from tallystick.contracts.authority import may_open_accounts, may_replace_keys
-from tallystick.contracts.decisions import Decision, settled
+from tallystick.contracts import outcomes
+from tallystick.contracts.authorization import may_open_accounts, may_replace_keys
+from tallystick.contracts.outcomes import Decision, settled
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
@@ -25,7 +25,7 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
     Returns a settled decision with the new account id, or a rejection with NOT_PERMITTED.
     """
     if not may_open_accounts(opener):
-        return decisions.NOT_PERMITTED
+        return outcomes.NOT_PERMITTED
     participant = working.participant(opener.participant)
     serial = participant.next_serial
     opened = account_id(working.chain, ParticipantId(opener.participant), serial)
@@ -49,8 +49,8 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):
-        return decisions.NOT_PERMITTED
+        return outcomes.NOT_PERMITTED
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
     working.changed[transaction.holder] = holder
     working.rekeyed.append(transaction.holder)
-    return decisions.SETTLED
+    return outcomes.SETTLED

@@ -7,7 +7,7 @@ itself is validated in `tallystick.node.core`.
 """
 
 from tallystick.network.wire.genesis import Parameters
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 
 NO_SETTLE_BY = 0
 """The value of `settle_by_ms` for a payment without a settlement deadline."""

@@ -11,10 +11,10 @@ from types import MappingProxyType
 
 import msgspec
 
-from tallystick.contracts.levels import Level
+from tallystick.contracts.protocol_levels import Level
 from tallystick.contracts.state import Account, BlockResult, StateReader
-from tallystick.network.proofs.windows import ENTRY_BYTES, NAME_BYTES, WAITS
-from tallystick.network.wire.faults import broken, invariant
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES, NAME_BYTES, WAITS
+from tallystick.network.wire.errors import broken, invariant
 
 _decode = msgspec.msgpack.Decoder().decode
 """An untyped decoder, so that the checks do not depend on the contracts' types."""

@@ -9,9 +9,9 @@ Stopping consensus at the end of an epoch is handled in `tallystick.consensus` a
 `tallystick.node.core`.
 """
 
-from tallystick.contracts import decisions
-from tallystick.contracts.authority import ROOT_SERIAL
-from tallystick.contracts.decisions import Decision
+from tallystick.contracts import outcomes
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.roles import governs, note_life
 from tallystick.contracts.state import (
     MEMBERS_KEY,
@@ -24,7 +24,7 @@ from tallystick.contracts.state import (
     participant_key,
 )
 from tallystick.network.wire import bls, bounds
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import check_vote_key
@@ -56,34 +56,34 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
     """
     now = _membership(working)
     if not governs(working, change.account):
-        return decisions.NOT_PERMITTED
+        return outcomes.NOT_PERMITTED
     if working.membership is not None:
-        return decisions.EPOCH_CLOSING
+        return outcomes.EPOCH_CLOSING
     if now.epoch >= bounds.EPOCHS_PROVEN_MAX:
-        return decisions.TOO_MANY_EPOCHS
+        return outcomes.TOO_MANY_EPOCHS
     members = {entry.id: entry for entry in now.members}
     if not members.keys() >= set(change.leaving):
-        return decisions.UNKNOWN_MEMBER
+        return outcomes.UNKNOWN_MEMBER
     used = _used_ids(now)
     fresh = [entry.id for entry in change.joining] + [each.id for each in change.spares]
     if not used.isdisjoint(fresh):
-        return decisions.MEMBER_ID_USED
+        return outcomes.MEMBER_ID_USED
     banks = [each.participant for each in change.joining]
     for participant in banks + [each.participant for each in change.spares]:
         if working.state.record(participant_key(participant)) is None:
-            return decisions.UNKNOWN_PARTICIPANT
+            return outcomes.UNKNOWN_PARTICIPANT
     if not _keys_are_fresh(now, change.joining):
-        return decisions.MEMBER_KEY_USED
+        return outcomes.MEMBER_KEY_USED
     if not all(check_vote_key(entry.vote_key) for entry in change.joining):
-        return decisions.BAD_VOTE_KEY
+        return outcomes.BAD_VOTE_KEY
     left = [members.pop(id_) for id_ in change.leaving]
     voting = (*members.values(), *change.joining)
     if count_fault(working.engine, len(voting)) is not None:
-        return decisions.MEMBER_COUNT
+        return outcomes.MEMBER_COUNT
     if len(now.spares) + len(change.spares) > bounds.SPARES_MAX:
-        return decisions.TOO_MANY_SPARES
+        return outcomes.TOO_MANY_SPARES
     if not _may_sign_checkpoints(now, change.checkpoint_keys, len(change.joining)):
-        return decisions.BAD_CHECKPOINT_KEY
+        return outcomes.BAD_CHECKPOINT_KEY
     note_life(working)
     spares = (*now.spares, *change.spares)
     return _closes(working, now, left, voting, spares, change.checkpoint_keys)
@@ -98,22 +98,22 @@ def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -
     now = _membership(working)
     old = next((entry for entry in now.members if entry.id == wish.member), None)
     if old is None:
-        return decisions.UNKNOWN_MEMBER
+        return outcomes.UNKNOWN_MEMBER
     if account.serial != ROOT_SERIAL or account.participant != old.participant:
-        return decisions.NOT_PERMITTED
+        return outcomes.NOT_PERMITTED
     if working.membership is not None:
-        return decisions.EPOCH_CLOSING
+        return outcomes.EPOCH_CLOSING
     if now.epoch >= bounds.EPOCHS_PROVEN_MAX:
-        return decisions.TOO_MANY_EPOCHS
+        return outcomes.TOO_MANY_EPOCHS
     if SpareEntry(wish.spare, old.participant) not in now.spares:
-        return decisions.UNKNOWN_SPARE
+        return outcomes.UNKNOWN_SPARE
     new = MemberEntry(wish.spare, old.name, old.participant, wish.vote_key, wish.tls_key_hash)
     if not _keys_are_fresh(now, (new,)):
-        return decisions.MEMBER_KEY_USED
+        return outcomes.MEMBER_KEY_USED
     if not check_vote_key(wish.vote_key):
-        return decisions.BAD_VOTE_KEY
+        return outcomes.BAD_VOTE_KEY
     if not _may_sign_checkpoints(now, wish.checkpoint_keys, 1):
-        return decisions.BAD_CHECKPOINT_KEY
+        return outcomes.BAD_CHECKPOINT_KEY
     voting = (*(entry for entry in now.members if entry.id != old.id), new)
     spares = tuple(each for each in now.spares if each.id != wish.spare)
     return _closes(working, now, [old], voting, spares, wish.checkpoint_keys)
@@ -180,4 +180,4 @@ def _closes(
         tuple(sorted((*now.retired, *retired), key=lambda each: each.id)),
         tuple(keys[entry.id] for entry in members if now.checkpoint_keys),
     )
-    return decisions.SETTLED
+    return outcomes.SETTLED

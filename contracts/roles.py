@@ -4,12 +4,12 @@ A role is held by one account, whose threshold determines how many signatures ar
 default, the governor is the root account of the participant named in the genesis document, and the
 governor also holds the compliance role.
 
-The roles' permissions are enforced in `tallystick.contracts.changes`,
-`tallystick.contracts.membership` and `tallystick.contracts.raising`.
+The roles' permissions are enforced in `tallystick.contracts.governance`,
+`tallystick.contracts.membership` and `tallystick.contracts.upgrade`.
 """
 
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, own
-from tallystick.network.proofs.governed import (
+from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     GOVERNOR,
     LIFE,
@@ -18,7 +18,7 @@ from tallystick.network.proofs.governed import (
     LifeRecord,
     role_key,
 )
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 

@@ -17,16 +17,16 @@ from typing import Annotated, Literal, Protocol, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
-from tallystick.contracts.aml.evaluate import JUDGEMENTS
-from tallystick.contracts.aml.rule_set import active_rules
-from tallystick.contracts.aml.windows import Window, hour_of
+from tallystick.contracts.aml.active_limits import active_rules
+from tallystick.contracts.aml.evaluation import JUDGEMENTS
+from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.deadlines import reserved_since_ms
-from tallystick.contracts.levels import LEVEL_KEY, Level, level_in
-from tallystick.network.proofs.waiting import WaitingRecord
+from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
+from tallystick.network.proofs.hold_records import WaitingRecord
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.faults import Refused, broken, present
+from tallystick.network.wire.errors import Refused, broken, present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId, BodyId, TxDigest
 from tallystick.network.wire.membership import (
@@ -37,7 +37,7 @@ from tallystick.network.wire.membership import (
     Name,
     SpareEntry,
 )
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import AssetCode, KeyBytes, Payment, Transaction
 
 T = TypeVar("T")
@@ -429,7 +429,7 @@ class WorkingSet:
         self.level = level_of(state)
         """The protocol level under which the block executes."""
         self.judge = JUDGEMENTS[self.level.aml]
-        """This level's AML evaluation function; see `tallystick.contracts.aml.evaluate`."""
+        """This level's AML evaluation function; see `tallystick.contracts.aml.evaluation`."""
         self.chain = block.chain
         self.height = block.height
         self.time_ms = block.time_ms

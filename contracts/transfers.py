@@ -4,18 +4,18 @@ This is the hot path: a full block has about 2,000 payments. The checks run in t
 asset and creditor, AML rules, balance. The deadline comes first so that a late payment is always
 reported as expired. The AML rules precede the balance check so that the receipt contains their
 findings even if funds are insufficient. Held payments are handled in
-`tallystick.contracts.waiting`.
+`tallystick.contracts.holds`.
 """
 
-from tallystick.contracts import decisions
-from tallystick.contracts.aml.rule_set import NO_LIMITS
-from tallystick.contracts.aml.windows import Window
+from tallystick.contracts import outcomes
+from tallystick.contracts.aml.active_limits import NO_LIMITS
+from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.deadlines import settle_by_passed
-from tallystick.contracts.decisions import Decision, rejected, settled
-from tallystick.contracts.scoring import scored
+from tallystick.contracts.fraud_score import scored
+from tallystick.contracts.holds import ask_a_person
+from tallystick.contracts.outcomes import Decision, rejected, settled
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.contracts.waiting import ask_a_person
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Transfer
 
 
@@ -26,7 +26,7 @@ def transfer(working: WorkingSet, transaction: Transfer, debtor: Account) -> Dec
     """
     # Most payments have no settlement deadline (0).
     if transaction.settle_by_ms and settle_by_passed(transaction.settle_by_ms, working.time_ms):
-        return decisions.EXPIRED
+        return outcomes.EXPIRED
     return pay(working, transaction, debtor)
 
 
@@ -38,12 +38,12 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     """
     code, amount_minor = transaction.asset, transaction.amount_minor
     if working.assets[code] is None:
-        return decisions.UNKNOWN_ASSET
+        return outcomes.UNKNOWN_ASSET
     if transaction.creditor == transaction.account:
-        return decisions.SAME_ACCOUNT
+        return outcomes.SAME_ACCOUNT
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
-        return decisions.UNKNOWN_CREDITOR
+        return outcomes.UNKNOWN_CREDITOR
 
     hour = working.hour
     window = debtor.window(code) or Window(hour, 0, 0)

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 
 _SO_MANY: Final = re.compile(r"(?:\d\D{0,3}){14}")
 """A fast pre-check for 14 digits in close succession, which most texts do not have."""

@@ -13,7 +13,7 @@ from dataclasses import MISSING, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
-from tallystick.network.session import OBSERVER_ID_MIN
+from tallystick.network.handshake import OBSERVER_ID_MIN
 
 Role = Literal["member", "observer"]
 Verifiers = Literal["inline", "threads", "processes"]

@@ -3,7 +3,7 @@ set.
 
 They turn a wrong file into a clear startup error instead of a confusing failure later. Each check
 raises `OperationalError` with the problem and the file. `node.config` validates the configuration
-itself, and `node.compose` assembles the node.
+itself, and `node.composition` assembles the node.
 """
 
 import os
@@ -11,9 +11,9 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.transport.links import Peer
+from tallystick.network.transport.peer_connections import Peer
 from tallystick.network.transport.tls import spki_hash
-from tallystick.network.wire.faults import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig, PeerConfig, text_of

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from localnet.network import LocalNetwork, Running, Trouble, tail
-from localnet.town import Town
+from localnet.payers import Town
 
 PAUSE_S = 0.25
 """The pause between one bank's batches of ten payments. At this rate, each node writes about half a

@@ -21,16 +21,16 @@ from benches import (
     iso,
     iso20022,
     join,
-    kinds,
+    payment_kinds,
     requests,
-    settling,
+    settlement,
     web3,
 )
 
 BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "settling": (
         "throughput, time to finality, and the effect of a leader crash or overload",
-        settling.main,
+        settlement.main,
     ),
     "growth": (
         "throughput, memory, disk and restart time with 10,000 to 1,000,000 accounts",
@@ -47,7 +47,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     ),
     "kinds": (
         "a validator's cost per payment by kind and protocol level, compared in one process",
-        kinds.main,
+        payment_kinds.main,
     ),
     "requests": (
         "time to pay a payment request, compared with a plain payment",

@@ -3,7 +3,7 @@ against the CycloneDX schema.
 
 The CycloneDX tool reads the Python packages, versions and licences from `.venv`, which
 `requirements-dev.lock` pins. This module adds the vendored third-party files (`vendored.toml`) and
-the npm packages bundled in the verifier (`docs/verifier/package-lock.json`).
+the npm packages bundled in the verifier (`js/package-lock.json`).
 """
 
 import base64
@@ -31,9 +31,9 @@ from packaging.utils import canonicalize_name
 import tallystick
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-STATIC: Final = ROOT / "node" / "books" / "pages" / "static"
+STATIC: Final = ROOT / "services/books/web/static"
 VENDORED: Final = ROOT / "scripts" / "vendored.toml"
-NPM_LOCK: Final = ROOT / "docs" / "verifier" / "package-lock.json"
+NPM_LOCK: Final = ROOT / "js/package-lock.json"
 VERSION: Final = SchemaVersion.V1_6
 
 
@@ -88,7 +88,7 @@ def vendored() -> Iterator[Component]:
 
 
 def npm_packages() -> Iterator[Component]:
-    """Yield the npm packages that `docs/verifier` bundles into its page, with npm's integrity
+    """Yield the npm packages that `js` bundles into its page, with npm's integrity
     hashes.
     """
     for place, package in json.loads(NPM_LOCK.read_text("utf-8"))["packages"].items():

@@ -2,7 +2,7 @@
 
 Tests are marked with `@pytest.mark.control("PCI 8.2.1", "what it shows")`, and `controls.toml`
 lists what each control requires and who is responsible. Without arguments, this script regenerates
-`docs/evidence/controls.md`. With control names ("PCI 8", "GDPR 17", "AML R01"), it runs the tests
+`docs/security/compliance-controls.md`. With control names ("PCI 8", "GDPR 17", "AML R01"), it runs the tests
 for those controls.
 """
 
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-PAGE: Final = ROOT / "docs" / "evidence" / "controls.md"
+PAGE: Final = ROOT / "docs/security/compliance-controls.md"
 CATALOGUE: Final = ROOT / "scripts" / "controls.toml"
 
 HEAD: Final = """\

@@ -11,8 +11,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from demos import fraud, iso, ledger, services, settlement, upgrade, waiting
-from demos.stage import Stage
+from demos import fraud, holds, iso, ledger, services, settlement, upgrade
+from demos.display import Stage
 from localnet.network import Trouble
 
 PLAYS: dict[str, tuple[str, Callable[[Stage, argparse.Namespace], int]]] = {
@@ -30,7 +30,7 @@ PLAYS: dict[str, tuple[str, Callable[[Stage, argparse.Namespace], int]]] = {
     ),
     "waiting": (
         "hold payments for manual review; release, deny or let them expire",
-        waiting.play,
+        holds.play,
     ),
     "iso": (
         "exchange ISO 20022 messages, crash a gateway, erase a customer",

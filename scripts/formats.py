@@ -1,5 +1,5 @@
 """Generates the test vectors for the wire formats: `tests/vectors/formats.json` and the hex values
-in `docs/formats.md`.
+in `docs/reference/wire-formats.md`.
 
 Run `.venv/bin/python scripts/formats.py` after an intentional format change. A test fails while the
 files and the code disagree. The state root comes from a small example map, not from executing
@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from tallystick.network.proofs.document import receipt_to_bytes
-from tallystick.network.proofs.evidence import (
+from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
+from tallystick.network.proofs.equivocation import (
     EVIDENCE,
     Evidence,
     Kind,
@@ -27,8 +27,8 @@ from tallystick.network.proofs.evidence import (
     signed_bytes,
     sorted_pair,
 )
-from tallystick.network.proofs.evidence_file import EvidenceFile, evidence_to_bytes
-from tallystick.network.proofs.findings import SHOWN_FINDINGS
+from tallystick.network.proofs.equivocation_file import EvidenceFile, evidence_to_bytes
+from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
@@ -41,11 +41,11 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     without_findings,
 )
-from tallystick.network.proofs.records import ProvenRecord, record_to_bytes
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import EMPTY_ROOT, NO_BLIND, STATE_PROOF, blind_of
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
-from tallystick.network.wire import eip712, signing
+from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
+from tallystick.network.wire import eip712, vote_signing
 from tallystick.network.wire.blocks import (
     HEADER,
     RESULT,
@@ -55,19 +55,18 @@ from tallystick.network.wire.blocks import (
     genesis_link,
     link_of,
 )
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.frames import Channel, pack, pack_many
 from tallystick.network.wire.genesis import GENESIS, genesis_to_json
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
+from tallystick.network.wire.json_codec import to_readable
 from tallystick.network.wire.membership import EPOCH_MEMBERS, members_digest
-from tallystick.network.wire.readable import to_readable
-from tallystick.network.wire.signing import Phase
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_of
-from tallystick.node.storage.key_encryption import KeyInMemory
-from tallystick.node.upkeep.segment_files import seal
-from tallystick.node.upkeep.segments import SEGMENT
-from vectors.absences import absence_vectors
+from tallystick.network.wire.vote_signing import Phase
+from tallystick.node.maintenance.backup_segments import SEGMENT
+from tallystick.node.maintenance.segment_files import seal
+from tallystick.node.storage.key_encryption_key import KeyInMemory
 from vectors.checkpoints import checkpoint_vectors
 from vectors.examples import (
     CREATED_MS,
@@ -85,14 +84,15 @@ from vectors.examples import (
     vote_key,
 )
 from vectors.messages import message_vectors
+from vectors.non_inclusion import absence_vectors
 from vectors.receipts import Maker
+from vectors.receipts_v2 import A_DAY_LATER, ALLOWED, OVER, SEED, receipt2
 from vectors.requests import request_vectors
-from vectors.second import A_DAY_LATER, ALLOWED, OVER, SEED, receipt2
 from vectors.statements import statement_vectors
 
 ROOT = Path(__file__).resolve().parent.parent
 VECTORS = ROOT / "tests" / "vectors" / "formats.json"
-PAGE = ROOT / "docs" / "formats.md"
+PAGE = ROOT / "docs/reference/wire-formats.md"
 
 
 def transaction_vector(network: Network, transaction: Transaction) -> dict[str, Any]:
@@ -190,17 +190,17 @@ def signed_vectors(network: Network, link: Link, parent: Link) -> dict[str, Any]
     place = network.chain, LANE, EPOCH
     other = Link(sha256(b"other").digest())
     messages = {
-        "prepare": signing.vote_message(*place, VIEW, HEIGHT, Phase.PREPARE, link, parent),
-        "commit": signing.vote_message(*place, VIEW, HEIGHT, Phase.COMMIT, link, parent),
-        "proposal": signing.proposal_message(*place, VIEW, HEIGHT, link, parent),
-        "view_change": signing.view_change_message(*place, View(1), 2, VIEW, HEIGHT, link),
-        "view_change_without_certificate": signing.view_change_message(
+        "prepare": vote_signing.vote_message(*place, VIEW, HEIGHT, Phase.PREPARE, link, parent),
+        "commit": vote_signing.vote_message(*place, VIEW, HEIGHT, Phase.COMMIT, link, parent),
+        "proposal": vote_signing.proposal_message(*place, VIEW, HEIGHT, link, parent),
+        "view_change": vote_signing.view_change_message(*place, View(1), 2, VIEW, HEIGHT, link),
+        "view_change_without_certificate": vote_signing.view_change_message(
             *place, View(1), 0, View(0), Height(0), Link(bytes(32))
         ),
-        "new_view": signing.new_view_message(*place, View(1), other),
-        "held": signing.held_message(network.chain, LANE, other),
-        "ready": signing.ready_message(network.chain, LANE, 2, other, CREATED_MS),
-        "disagree": signing.disagree_message(*place, VIEW, HEIGHT, link, other),
+        "new_view": vote_signing.new_view_message(*place, View(1), other),
+        "held": vote_signing.held_message(network.chain, LANE, other),
+        "ready": vote_signing.ready_message(network.chain, LANE, 2, other, CREATED_MS),
+        "disagree": vote_signing.disagree_message(*place, VIEW, HEIGHT, link, other),
     }
     key = vote_key(0x10)
     return {name: {"message": each, "signature": key.sign(each)} for name, each in messages.items()}

@@ -1,4 +1,4 @@
-"""Builds the npm package `tallystick` from `docs/verifier`, with one dependency-free bundle for
+"""Builds the npm package `tallystick` from `js`, with one dependency-free bundle for
 Node and one for browsers.
 
 esbuild bundles the source modules and the pinned noble libraries without minifying them. Run

@@ -4,7 +4,7 @@ testing other verifier implementations.
 Run `.venv/bin/python scripts/receipt_vectors.py` after an intentional format change. This module
 adds the malformed files and selects the valid receipts in which every byte is flipped in turn. The
 expected results come from the Python verifier, and generation fails if an example does not fail at
-its intended step. `docs/formats.md`, section 9, describes the file.
+its intended step. `docs/reference/wire-formats.md`, section 9, describes the file.
 """
 
 import sys
@@ -15,15 +15,15 @@ from typing import Any, Final
 
 import msgspec
 
-from tallystick.network.proofs.document import receipt_from_bytes, receipt_to_bytes
-from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED, Verdict
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json, genesis_to_json
 from vectors.examples import Network
 from vectors.forgeries import forgeries
 from vectors.receipts import Example, Maker, geneses, genuine
-from vectors.second import forgeries2, genuine2
+from vectors.receipts_v2 import forgeries2, genuine2
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 VECTORS: Final = ROOT / "tests" / "vectors" / "receipts.json"

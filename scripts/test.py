@@ -44,8 +44,7 @@ COMPUTING = (
     "tests/scenarios",
     "tests/properties",
     "tests/unit/consensus",
-    "tests/unit/raft",
-    "tests/unit/core",
+    "tests/unit/node/core",
 )
 """CPU-bound tests that use no clocks or waits, so their results do not depend on how slowly they
 run.

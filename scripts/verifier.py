@@ -1,4 +1,4 @@
-"""Build the browser verifier from `docs/verifier`: a single HTML file that works offline, and the
+"""Build the browser verifier from `js`: a single HTML file that works offline, and the
 same code for Node.
 
 npm installs the versions pinned in `package-lock.json`, checks their integrity hashes, and runs no
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-SOURCE: Final = ROOT / "docs" / "verifier"
+SOURCE: Final = ROOT / "js"
 BUILT: Final = ROOT / "build" / "verifier"
 PAGE: Final = BUILT / "verifier.html"
 BATCH: Final = BUILT / "batch.mjs"
@@ -119,7 +119,7 @@ def digest_of_sources() -> str:
 
 
 def install() -> None:
-    """Install the pinned packages into `docs/verifier/node_modules`, unless they are already
+    """Install the pinned packages into `js/node_modules`, unless they are already
     installed. `npm ci` would first delete them while other processes may be using them.
     """
     want = hashlib.sha256((SOURCE / "package-lock.json").read_bytes()).hexdigest()

@@ -11,17 +11,15 @@ __version__ = "0.2.0"
 """Of the package; formats and the nodes' protocol have versions of their own."""
 
 if TYPE_CHECKING:
-    from tallystick.network.proofs.absence import Absence, verify_absence
-    from tallystick.network.proofs.document import absence_to_bytes, receipt_to_bytes
+    from tallystick.network.proofs.json_format import absence_to_bytes, receipt_to_bytes
+    from tallystick.network.proofs.non_inclusion import Absence, verify_absence
     from tallystick.network.proofs.receipts import Receipt
-    from tallystick.network.proofs.verdict import Verdict
+    from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
     from tallystick.wallet import errors
-    from tallystick.wallet.app_token import AppToken
     from tallystick.wallet.blocking import BlockingWallet
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core import outcomes
-    from tallystick.wallet.core.badge import Badge
     from tallystick.wallet.core.outcomes import (
         Accepted,
         Expired,
@@ -32,6 +30,7 @@ if TYPE_CHECKING:
         Rejected,
         Settled,
     )
+    from tallystick.wallet.core.payee_credential import Badge
     from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
     from tallystick.wallet.errors import (
         NotTaken,
@@ -40,24 +39,29 @@ if TYPE_CHECKING:
         Untrusted,
         WalletError,
     )
-    from tallystick.wallet.evidence import absence_from_bytes, receipt_from_bytes, verify_receipt
     from tallystick.wallet.history.entries import Entry, Statement
-    from tallystick.wallet.network_file import NetworkFile, load_genesis
-    from tallystick.wallet.node_reader import Balance
-    from tallystick.wallet.request_ids import request_id
-    from tallystick.wallet.request_status import RequestState, RequestStatus
-    from tallystick.wallet.signers import LocalSigner, Signer
+    from tallystick.wallet.keys.signers import LocalSigner, Signer
+    from tallystick.wallet.payment_requests.status import RequestState, RequestStatus
+    from tallystick.wallet.reads.node_reader import Balance
+    from tallystick.wallet.transport.app_token import AppToken
+    from tallystick.wallet.transport.network_file import NetworkFile, load_genesis
+    from tallystick.wallet.transport.request_ids import request_id
+    from tallystick.wallet.verification.proof_files import (
+        absence_from_bytes,
+        receipt_from_bytes,
+        verify_receipt,
+    )
 
 _HOMES = {
-    "tallystick.network.proofs.absence": ("Absence", "verify_absence"),
-    "tallystick.network.proofs.document": ("absence_to_bytes", "receipt_to_bytes"),
+    "tallystick.network.proofs.non_inclusion": ("Absence", "verify_absence"),
+    "tallystick.network.proofs.json_format": ("absence_to_bytes", "receipt_to_bytes"),
     "tallystick.network.proofs.receipts": ("Receipt",),
-    "tallystick.network.proofs.verdict": ("Verdict",),
+    "tallystick.network.proofs.verification_result": ("Verdict",),
     "tallystick.network.wire.genesis": ("Genesis",),
-    "tallystick.wallet.app_token": ("AppToken",),
+    "tallystick.wallet.transport.app_token": ("AppToken",),
     "tallystick.wallet.blocking": ("BlockingWallet",),
     "tallystick.wallet.client": ("Wallet",),
-    "tallystick.wallet.core.badge": ("Badge",),
+    "tallystick.wallet.core.payee_credential": ("Badge",),
     "tallystick.wallet.core.payment_request": ("PaymentRequest", "RequestVerdict"),
     "tallystick.wallet.core.outcomes": (
         "Accepted",
@@ -76,13 +80,17 @@ _HOMES = {
         "Untrusted",
         "WalletError",
     ),
-    "tallystick.wallet.evidence": ("absence_from_bytes", "receipt_from_bytes", "verify_receipt"),
+    "tallystick.wallet.verification.proof_files": (
+        "absence_from_bytes",
+        "receipt_from_bytes",
+        "verify_receipt",
+    ),
     "tallystick.wallet.history.entries": ("Entry", "Statement"),
-    "tallystick.wallet.network_file": ("NetworkFile", "load_genesis"),
-    "tallystick.wallet.node_reader": ("Balance",),
-    "tallystick.wallet.request_ids": ("request_id",),
-    "tallystick.wallet.request_status": ("RequestState", "RequestStatus"),
-    "tallystick.wallet.signers": ("LocalSigner", "Signer"),
+    "tallystick.wallet.transport.network_file": ("NetworkFile", "load_genesis"),
+    "tallystick.wallet.reads.node_reader": ("Balance",),
+    "tallystick.wallet.transport.request_ids": ("request_id",),
+    "tallystick.wallet.payment_requests.status": ("RequestState", "RequestStatus"),
+    "tallystick.wallet.keys.signers": ("LocalSigner", "Signer"),
 }
 """Module → the names that it lends to the face."""
 

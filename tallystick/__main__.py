@@ -16,7 +16,14 @@ from typing import Annotated
 import typer
 
 from tallystick import __version__
-from tallystick.wallet.cli import certificates, checkpoints, evidence, iso, levels, mount
+from tallystick.wallet.cli import (
+    checkpoints,
+    erasure_certificates,
+    evidence,
+    iso,
+    mount,
+    protocol_upgrade,
+)
 from tallystick.wallet.cli.interrupts import one_command
 
 if _LISTENS:
@@ -57,7 +64,7 @@ def _root(
 def _mount_node() -> None:
     """The node's commands. A wallet-only installation lacks the node; anything else that is missing is an error."""
     try:
-        from tallystick.node.cli import (
+        from tallystick.cli import (
             books_app,
             doctor,
             edge_app,
@@ -83,13 +90,13 @@ def _mount_node() -> None:
             write_alarms,
         )
     except ModuleNotFoundError as error:
-        if error.name not in ("tallystick.node", "tallystick.node.cli"):
+        if error.name not in ("tallystick.node", "tallystick.cli"):
             raise
         network = typer.Typer(no_args_is_help=True, help="The network's level.")
-        network.add_typer(levels.app, name="level")
+        network.add_typer(protocol_upgrade.app, name="level")
         app.add_typer(network, name="network")
         return
-    network_app.add_typer(levels.app, name="level")
+    network_app.add_typer(protocol_upgrade.app, name="level")
     network_app.add_typer(edge_app, name="edge")
     network_app.command("alarms")(write_alarms)
     app.add_typer(books_app, name="books")
@@ -98,7 +105,7 @@ def _mount_node() -> None:
     app.add_typer(network_app, name="network")
     app.add_typer(node_app, name="node")
     app.add_typer(observer_app, name="observer")
-    people_app.command("certify")(certificates.certify)
+    people_app.command("certify")(erasure_certificates.certify)
     app.add_typer(people_app, name="people")
     app.add_typer(relay_app, name="relay")
     app.add_typer(rules_app, name="rules")

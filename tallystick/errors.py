@@ -1,6 +1,6 @@
 """What can go wrong for an app: `from tallystick.errors import OutcomeUnknown`. Each is explained in `wallet.errors`."""
 
-from tallystick.wallet.core.held import Held
+from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.errors import (
     Archived,
     BadFile,

@@ -27,27 +27,27 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
 
-from tallystick.contracts.levels import NEWEST
-from tallystick.network.wire.faults import present
+from tallystick.cli.bootstrap import tokens
+from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, Plan, found
+from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.api.tokens import Scope
-from tallystick.node.cli.founding import tokens
-from tallystick.node.cli.founding.founding import USUAL_PARAMETERS, Plan, found
-from tallystick.node.compose import Composed, compose_node, compose_observer
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
+from tallystick.server.auth.tokens import Scope
+from tallystick.wallet.argument_checks import account_from
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.build import Terms
 from tallystick.wallet.core.outcomes import Outcome, Settled
-from tallystick.wallet.inputs import account_from
-from tallystick.wallet.levels import CATCH_UP_S
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.signers import LocalSigner, Signer
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys.signers import LocalSigner, Signer
+from tallystick.wallet.reads.protocol_level import CATCH_UP_S
+from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
-    from tallystick.node.books.in_process import RunningBooks
-    from tallystick.wallet.connecting import Connecting
+    from tallystick.services.books.embedded import RunningBooks
+    from tallystick.wallet.transport.connection import Connecting
 
 T = TypeVar("T")
 
@@ -212,7 +212,7 @@ class RunningNetwork:
 
     def start_books(self) -> None:
         """Start the books, for `history`, `statement` and `incoming`. Needs the extra "books"."""
-        from tallystick.node.books.in_process import start_books
+        from tallystick.services.books.embedded import start_books
 
         if self._books is None:
             self._books = self._wait(start_books(self.folder / "books" / "books.toml"))

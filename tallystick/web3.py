@@ -1,15 +1,15 @@
-"""For app teams that know web3.py. docs/web3.md is their manual.
+"""For app teams that know web3.py. docs/guides/web3.md is their manual.
 
     w3 = Web3(tallystick.web3.Provider("network.json", Account.from_key(key), token=token))
     dollars = w3.eth.contract(w3.provider.assets["USD"], abi=tallystick.web3.ERC20)
 
-Importing this module imports web3.py, which comes with the extra `web3` (docs/installing.md).
+Importing this module imports web3.py, which comes with the extra `web3` (docs/operations/install.md).
 """
 
 from typing import Any, Final
 
+from tallystick.common.install_hint import pip_install
 from tallystick.network.ethereum.erc20 import interface
-from tallystick.network.installing import pip_install
 
 try:
     from tallystick.wallet.web3.provider import AsyncProvider, Provider

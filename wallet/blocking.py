@@ -9,33 +9,33 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from tallystick.network.proofs.records import ProvenRecord
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.transactions import Transaction
-from tallystick.wallet.app_token import AppToken
-from tallystick.wallet.blocking_deciding import BlockingDeciding
-from tallystick.wallet.bulk import BulkWait
+from tallystick.wallet._api.governance import PlannedChange, Wish
+from tallystick.wallet._api.payment_requests import Until
+from tallystick.wallet.blocking_holds import BlockingDeciding
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
-from tallystick.wallet.core.badge import Badge
-from tallystick.wallet.core.levels import Readiness, ReadyAnswer
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Reference
+from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.core.signed import Signed
-from tallystick.wallet.endpoints import PATIENCE, Patience
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer
 from tallystick.wallet.errors import Closed, WalletError
-from tallystick.wallet.governing import PlannedChange, Wish
+from tallystick.wallet.event_loop_thread import LoopThread, told_to_caller
 from tallystick.wallet.history.client import When
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
-from tallystick.wallet.levels import NetworkLevel
-from tallystick.wallet.loop_thread import LoopThread, told_to_caller
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.node_reader import Balance, NodeStatus
-from tallystick.wallet.request_status import RequestStatus
-from tallystick.wallet.requesting import Until
-from tallystick.wallet.retrying import Wait
+from tallystick.wallet.payment_requests.status import RequestStatus
+from tallystick.wallet.reads.node_reader import Balance, NodeStatus
+from tallystick.wallet.reads.protocol_level import NetworkLevel
+from tallystick.wallet.submission.bulk import BulkWait
+from tallystick.wallet.submission.retry import Wait
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.endpoints import PATIENCE, Patience
+from tallystick.wallet.transport.network_file import NetworkFile
 
 T = TypeVar("T")
 

@@ -3,7 +3,7 @@
     async with Wallet.connect("network.json", signer, token=token) as wallet:
         outcome = await wallet.pay(creditor, "4.00", "USD")
 
-Decided here: the calls of an app. Not here: sending to node after node (`retrying`), verification (`checking`), many at once (`bulk`).
+Decided here: the calls of an app. Not here: sending to node after node (`submission.retry`), verification (`verification.response_checks`), many at once (`bulk`).
 """
 
 import secrets
@@ -15,35 +15,15 @@ from types import TracebackType
 from typing import Self, TypeVar
 
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.app_token import AppToken
-from tallystick.wallet.bulk import Bulk, BulkWait
-from tallystick.wallet.checking import Checker
-from tallystick.wallet.connecting import Connecting
-from tallystick.wallet.core import build
-from tallystick.wallet.core.approvals import Signer
-from tallystick.wallet.core.build import Terms
-from tallystick.wallet.core.outcomes import (
-    FinalOutcome,
-    Outcome,
-    Pending,
-    Reference,
-    before,
-)
-from tallystick.wallet.core.signed import Signed, names_of, seal
-from tallystick.wallet.deciding import Deciding
-from tallystick.wallet.earlier import Earlier
-from tallystick.wallet.endpoints import PATIENCE, Endpoints, Patience
-from tallystick.wallet.errors import (
-    WalletError,
-)
-from tallystick.wallet.history.client import BooksClient
-from tallystick.wallet.inputs import (
+from tallystick.wallet._api.holds import Deciding
+from tallystick.wallet._api.payment_requests import Requesting
+from tallystick.wallet.argument_checks import (
     account_from,
     id_from,
     milliseconds,
@@ -51,14 +31,34 @@ from tallystick.wallet.inputs import (
     refusing,
     token_from,
 )
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.node_reader import Reader
-from tallystick.wallet.requesting import Requesting
-from tallystick.wallet.resolving import Resolving
-from tallystick.wallet.retrying import Wait
-from tallystick.wallet.root_keys import Badges
-from tallystick.wallet.tls import Credentials
-from tallystick.wallet.used_ids import UsedIds
+from tallystick.wallet.core import tx_builder
+from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.outcomes import (
+    FinalOutcome,
+    Outcome,
+    Pending,
+    Reference,
+    before,
+)
+from tallystick.wallet.core.signed_transaction import Signed, names_of, seal
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import (
+    WalletError,
+)
+from tallystick.wallet.history.client import BooksClient
+from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.submission.bulk import Bulk, BulkWait
+from tallystick.wallet.submission.idempotency import Earlier
+from tallystick.wallet.submission.outcome_lookup import Resolving
+from tallystick.wallet.submission.retry import Wait
+from tallystick.wallet.submission.used_ids import UsedIds
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.connection import Connecting
+from tallystick.wallet.transport.endpoints import PATIENCE, Endpoints, Patience
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.payee_credentials import Badges
+from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
@@ -155,7 +155,7 @@ class Wallet(Requesting, Deciding):
             named = creditor, amount, asset, id, valid_for_s, payload_root
             return await self._pay_or_wait(*named, wait=wait, timeout_s=timeout_s, keep=keep)
         with refusing():
-            transaction = build.transfer(
+            transaction = tx_builder.transfer(
                 self.terms,
                 account=self.account,
                 creditor=account_from(creditor),
@@ -183,7 +183,7 @@ class Wallet(Requesting, Deciding):
         """Create an amount in `creditor`; the wallet's account must be the asset's issuer. As `pay` otherwise."""
         await self._know(asset)
         with refusing():
-            transaction = build.issue(
+            transaction = tx_builder.issue(
                 self.terms,
                 account=self.account,
                 creditor=account_from(creditor),
@@ -208,7 +208,7 @@ class Wallet(Requesting, Deciding):
     ) -> Outcome:
         """Open an account of this participant; `Settled.opened` is its id. The wallet's account must be the root one."""
         with refusing():
-            transaction = build.open_account(
+            transaction = tx_builder.open_account(
                 self.terms,
                 account=self.account,
                 keys=keys,
@@ -236,7 +236,7 @@ class Wallet(Requesting, Deciding):
         """Replace an account's keys by these (33 bytes each). The account is this wallet's, or `holder` if this wallet has the root account
         of the same participant. What the old keys have signed can no longer settle."""
         with refusing():
-            transaction = build.replace_keys(
+            transaction = tx_builder.replace_keys(
                 self.terms,
                 account=self.account,
                 holder=self.account if holder is None else account_from(holder),
@@ -299,7 +299,7 @@ class Wallet(Requesting, Deciding):
         """The outcome under (account, id): a verified final one, `Interim` or `Pending`. `NotFound` if no node knows the transaction,
         `Archived` if the nodes that answer have pruned its block.
 
-        Instead of account and id you can pass the `reference` of an outcome or of `OutcomeUnknown`, or that error itself.
+        Instead of account and id you can pass the `transaction_ref` of an outcome or of `OutcomeUnknown`, or that error itself.
         `digest` asks for that transaction only; without it you get the one that took the id. With `transaction` (its signatures
         are not needed) the call asks again until there is the receipt, or the proof that it was never ordered and
         never can be (`Expired.absence`), which takes up to a window after the deadline; `OutcomeUnknown` after `timeout_s`.

@@ -9,9 +9,9 @@ from decimal import Decimal
 from functools import wraps
 from typing import ParamSpec, Self, TypeVar
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import BY_CODE, RejectReason
-from tallystick.wallet.reference import Reference
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import BY_CODE, RejectReason
+from tallystick.wallet.transaction_ref import Reference
 
 P = ParamSpec("P")
 T = TypeVar("T")

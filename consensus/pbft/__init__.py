@@ -2,11 +2,11 @@
 validators.
 
 `Pbft` is the entry point. A good reading order is `consensus.pbft.messages`,
-`consensus.pbft.state`, `consensus.pbft.ordering`, `consensus.pbft.view_change`,
-`consensus.pbft.synchronizer` and `consensus.pbft.core`. `DIVERGENCE.md` lists every difference from
+`consensus.pbft.state`, `consensus.pbft.normal_case`, `consensus.pbft.view_change`,
+`consensus.pbft.view_timer` and `consensus.pbft.engine`. `DIVERGENCE.md` lists every difference from
 the paper.
 """
 
-from tallystick.consensus.pbft.core import Pbft
+from tallystick.consensus.pbft.engine import Pbft
 
 __all__ = ["Pbft"]

@@ -1,19 +1,19 @@
 """The messages that PBFT validators exchange.
 
 A message is signed if other validators must be able to relay it or prove what its sender said.
-Signatures cover the fixed layouts in `network.wire.signing`, not the wire encoding.
+Signatures cover the fixed layouts in `network.wire.vote_signing`, not the wire encoding.
 """
 
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.rollback_check import (
+from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
     shown_digest,
 )
-from tallystick.consensus.fields import (
+from tallystick.consensus.message_fields import (
     Data,
     EpochField,
     HeightField,
@@ -21,13 +21,13 @@ from tallystick.consensus.fields import (
     RoundField,
     ViewField,
 )
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import Epoch, NodeId
-from tallystick.network.wire.signing import Phase
 from tallystick.network.wire.transactions import SignatureBytes
+from tallystick.network.wire.vote_signing import Phase
 
 _CHANGES = Tag(b"tallystick/view-changes")
 

@@ -10,12 +10,12 @@ The block at the returned height may not be final yet. The certificate may be on
 certificate, and another block may still replace that one.
 """
 
-from tallystick.consensus.api import IndexKnown
+from tallystick.consensus.engine_api import IndexKnown
 from tallystick.consensus.pbft.messages import ReadIndexReply, ReadIndexRequest
-from tallystick.consensus.pbft.ordering import on_commit_certificate
+from tallystick.consensus.pbft.normal_case import on_commit_certificate
 from tallystick.consensus.pbft.state import PbftState
 from tallystick.consensus.pbft.view_change import genuine_certificate
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Height, NodeId
 
 ROUNDS_MAX = 8

@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from tallystick.consensus.accountability.evidence import Convictions
-from tallystick.consensus.accountability.guard import Guard
-from tallystick.consensus.accountability.rollback_check import Asking, Statement
-from tallystick.consensus.api import (
+from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.equivocation_evidence import Convictions
+from tallystick.consensus.accountability.rollback_detection import Asking, Statement
+from tallystick.consensus.block_batching import Batching
+from tallystick.consensus.engine_api import (
     Block,
     Crypto,
     Effect,
@@ -22,7 +23,6 @@ from tallystick.consensus.api import (
     Setup,
     Trace,
 )
-from tallystick.consensus.batching import Batching
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
     Message,
@@ -31,13 +31,18 @@ from tallystick.consensus.pbft.messages import (
     ViewChange,
     Vote,
 )
-from tallystick.consensus.pbft.synchronizer import Synchronizer
-from tallystick.network.proofs.certificates import Certificate, CertVote, faults_of, quorum_of
-from tallystick.network.proofs.evidence import Kind
+from tallystick.consensus.pbft.view_timer import Synchronizer
+from tallystick.network.proofs.equivocation import Kind
+from tallystick.network.proofs.quorum_certificates import (
+    Certificate,
+    CertVote,
+    faults_of,
+    quorum_of,
+)
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.faults import invariant
+from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import Height, Link, NodeId, View
-from tallystick.network.wire.signing import Phase, vote_message
+from tallystick.network.wire.vote_signing import Phase, vote_message
 
 HEIGHTS_AHEAD_MAX = 64
 """How far above the last final block votes and proposals are accepted. A validator that is further
@@ -84,7 +89,7 @@ class PbftState:
 
     Certificates are ranked by (view, height). The relations documented on the fields hold between
     any two events, and the unit tests check them after each event
-    (`tests/unit/consensus/invariants.py`).
+    (`tests/unit/consensus/pbft/invariants.py`).
     """
 
     setup: Setup

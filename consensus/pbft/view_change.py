@@ -6,14 +6,14 @@ among them, by (view, height), identifies the view's tip: the block that the lea
 and that all later blocks in the view build on. Any block that may be final is the tip or one of its
 ancestors.
 
-`consensus.pbft.synchronizer` decides when to leave a view, and `consensus.pbft.ordering` handles
+`consensus.pbft.view_timer` decides when to leave a view, and `consensus.pbft.normal_case` handles
 proposals after the tip. `DIVERGENCE.md` lists the differences from the paper.
 """
 
 from collections.abc import Iterable
 
-from tallystick.consensus.api import Behind, ViewEntered
-from tallystick.consensus.pbft import accusing, statements
+from tallystick.consensus.engine_api import Behind, ViewEntered
+from tallystick.consensus.pbft import equivocation, signed_votes
 from tallystick.consensus.pbft.messages import (
     Decided,
     NewView,
@@ -23,17 +23,17 @@ from tallystick.consensus.pbft.messages import (
     certificate_digest,
     changes_digest,
 )
-from tallystick.consensus.pbft.ordering import (
+from tallystick.consensus.pbft.normal_case import (
     ask_for_tip,
     on_commit_certificate,
     on_proposal,
     signed_proposal,
 )
 from tallystick.consensus.pbft.state import PbftState
-from tallystick.network.proofs.certificates import Certificate, check_certificate
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Height, Link, NodeId, View
-from tallystick.network.wire.signing import new_view_message, view_change_message
+from tallystick.network.wire.vote_signing import new_view_message, view_change_message
 
 
 def tip_of(changes: Iterable[ViewChange]) -> Certificate | None:
@@ -110,7 +110,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     """
     if change.signer != sender or change.epoch != state.setup.epoch:
         return None
-    statements.left(state, change)
+    signed_votes.left(state, change)
     if change.view < state.view:
         return None
     if change.view == state.view and state.active:
@@ -120,7 +120,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     known = state.changes.get(sender)
     if known is not None and known.view >= change.view:
         if known.view == change.view and known.signature != change.signature and state.may_check(sender, now_ms):  # fmt: skip
-            accusing.view_changes(state, change)
+            equivocation.view_changes(state, change)
         return None
     if sender != state.setup.me:
         if not state.may_check(sender, now_ms):
@@ -168,7 +168,7 @@ def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
         )
     except Refused:
         return False
-    accusing.signers_of(state, certificate)
+    equivocation.signers_of(state, certificate)
     return True
 
 
@@ -236,7 +236,7 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
         return None
     if view == 0 or (view == state.view and state.active):
         if view and sender != state.setup.me and state.may_check(sender, now_ms):
-            accusing.two_new_views(state, sender, new_view)
+            equivocation.two_new_views(state, sender, new_view)
         return None
     if sender != state.setup.me and not _justified(state, new_view):
         return state.trace("forged-new-view", sender=sender, view=view)
@@ -264,7 +264,7 @@ def _justified(state: PbftState, new_view: NewView) -> bool:
     if not all(_genuine(state, change) for change in new_view.changes):
         return False
     for change in new_view.changes:
-        accusing.view_changes(state, change)
+        equivocation.view_changes(state, change)
     return True
 
 
@@ -273,7 +273,7 @@ def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
     view, tip = new_view.view, tip_of(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
-    statements.opened(state, new_view)
+    signed_votes.opened(state, new_view)
     state.guard.join(view)
     state.tip = tip
     if tip is not None:

@@ -3,13 +3,13 @@ but no malicious behavior.
 
 `Raft` is the entry point. A good reading order is `consensus.raft.messages`, `consensus.raft.log`,
 `consensus.raft.state`, `consensus.raft.elections`, `consensus.raft.replication`,
-`consensus.raft.following`, `consensus.raft.countersigning`, `consensus.raft.operations` and
-`consensus.raft.core`. Quorum arithmetic is in `consensus.raft.quorums` and
+`consensus.raft.follower`, `consensus.raft.countersignatures`, `consensus.raft.read_index_and_transfer` and
+`consensus.raft.engine`. Quorum arithmetic is in `consensus.raft.quorums` and
 `consensus.raft.membership`. Section numbers refer to Ongaro's thesis, and `DIVERGENCE.md` lists
 every difference from it.
 """
 
-from tallystick.consensus.raft.core import Raft
-from tallystick.consensus.raft.election_clock import jitter_of
+from tallystick.consensus.raft.election_timer import jitter_of
+from tallystick.consensus.raft.engine import Raft
 
 __all__ = ["Raft", "jitter_of"]

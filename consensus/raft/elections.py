@@ -7,11 +7,11 @@ whose log is at least as up to date as its own. It grants no votes while it hear
 term and the vote are durable before any message that depends on them is sent, and the double-sign
 guard records both as well.
 
-Timeouts are in `consensus.raft.election_clock`, and the leader's duties are in
+Timeouts are in `consensus.raft.election_timer`, and the leader's duties are in
 `consensus.raft.replication`.
 """
 
-from tallystick.consensus.api import EpochAhead, ViewEntered
+from tallystick.consensus.engine_api import EpochAhead, ViewEntered
 from tallystick.consensus.raft.messages import AppendAck, Decided, RequestVote, RequestVoteReply
 from tallystick.consensus.raft.quorums import Tally
 from tallystick.consensus.raft.state import Progress, RaftState, Role

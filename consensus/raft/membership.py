@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from tallystick.consensus.raft.quorums import Tally, joint_committed_index, joint_tally
-from tallystick.network.wire.faults import invariant
+from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import NodeId
 
 _NOBODY: frozenset[NodeId] = frozenset()

@@ -2,19 +2,19 @@
 
 Only countersignatures are signed. All other messages are trusted once the transport has
 authenticated the sender, because Raft assumes crash faults only. The handlers are in
-`consensus.raft.following`, `consensus.raft.elections`, `consensus.raft.replication` and
-`consensus.raft.operations`.
+`consensus.raft.follower`, `consensus.raft.elections`, `consensus.raft.replication` and
+`consensus.raft.read_index_and_transfer`.
 """
 
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.rollback_check import (
+from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
 )
-from tallystick.consensus.fields import (
+from tallystick.consensus.message_fields import (
     Data,
     EpochField,
     HeightField,
@@ -22,7 +22,7 @@ from tallystick.consensus.fields import (
     RoundField,
     ViewField,
 )
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import Epoch

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import TypeVar
 
-from tallystick.network.proofs.certificates import majority_of
+from tallystick.network.proofs.quorum_certificates import majority_of
 
 Member = TypeVar("Member", bound=int)
 

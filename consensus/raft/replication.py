@@ -6,11 +6,11 @@ terms are committed only indirectly, so every term starts with an empty block. T
 block to its followers in parallel with its own disk write, and counts its own acknowledgement once
 that write is durable.
 
-See `consensus.raft.following` for the follower's side, `consensus.raft.countersigning` for
-certificates, and `consensus.raft.operations` for reads and leadership transfer.
+See `consensus.raft.follower` for the follower's side, `consensus.raft.countersignatures` for
+certificates, and `consensus.raft.read_index_and_transfer` for reads and leadership transfer.
 """
 
-from tallystick.consensus.api import Block, BlockMade, MakeBlock, PersistBlock
+from tallystick.consensus.engine_api import Block, BlockMade, MakeBlock, PersistBlock
 from tallystick.consensus.raft.elections import advance_term, step_down
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import (

@@ -13,9 +13,10 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.consensus.accountability.guard import Guard
-from tallystick.consensus.accountability.rollback_check import Asking
-from tallystick.consensus.api import (
+from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.rollback_detection import Asking
+from tallystick.consensus.block_batching import Batching
+from tallystick.consensus.engine_api import (
     Anomaly,
     Block,
     Crypto,
@@ -29,9 +30,8 @@ from tallystick.consensus.api import (
     Trace,
     ValidationResult,
 )
-from tallystick.consensus.batching import Batching
-from tallystick.consensus.fields import HeightField, LinkField
-from tallystick.consensus.raft.election_clock import ElectionClock
+from tallystick.consensus.message_fields import HeightField, LinkField
+from tallystick.consensus.raft.election_timer import ElectionClock
 from tallystick.consensus.raft.log import Entry, Log
 from tallystick.consensus.raft.membership import Configuration
 from tallystick.consensus.raft.messages import (
@@ -40,9 +40,9 @@ from tallystick.consensus.raft.messages import (
     Message,
     TermField,
 )
-from tallystick.network.proofs.certificates import Certificate, majority_of
+from tallystick.network.proofs.quorum_certificates import Certificate, majority_of
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.faults import OperationalError, invariant
+from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
 HEIGHTS_AHEAD_MAX = 64
@@ -169,7 +169,7 @@ class RaftState:
 
     Invariants: log.base_height ≤ final_height ≤ commit ≤ log.last_height, and log.last_term ≤ term.
     These and the relations documented on the fields hold between any two events, and the unit tests
-    check them after each event (`tests/unit/raft/checks.py`).
+    check them after each event (`tests/unit/consensus/raft/checks.py`).
     """
 
     setup: Setup

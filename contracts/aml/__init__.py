@@ -1,15 +1,15 @@
 """Anti-money-laundering (AML) rules that the ledger enforces.
 
-`active_rules` returns the rules in force at a block height, and `evaluate` applies them to a
+`active_rules` returns the rules in force at a block height, and `evaluation` applies them to a
 payment.
 """
 
-from tallystick.contracts.aml.evaluate import evaluate
-from tallystick.contracts.aml.explain import explain
-from tallystick.contracts.aml.model import RuleOutcome
-from tallystick.contracts.aml.remaining import Headroom, headroom
-from tallystick.contracts.aml.rule_set import ActiveRules, Limits, active_rules
-from tallystick.contracts.aml.windows import Window
+from tallystick.contracts.aml.active_limits import ActiveRules, Limits, active_rules
+from tallystick.contracts.aml.evaluation import evaluate
+from tallystick.contracts.aml.explanations import explain
+from tallystick.contracts.aml.headroom import Headroom, headroom
+from tallystick.contracts.aml.rolling_window import Window
+from tallystick.contracts.aml.rule_outcome import RuleOutcome
 
 __all__ = [
     "ActiveRules",

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection
 from enum import Enum, auto
 from typing import Final
 
-from tallystick.contracts.aml.evaluate import evaluate
-from tallystick.contracts.aml.rule_set import NO_LIMITS, ActiveRules
-from tallystick.contracts.aml.windows import Window
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
+from tallystick.contracts.aml.evaluation import evaluate
+from tallystick.contracts.aml.rolling_window import Window
+from tallystick.network.wire.reason_codes import RejectReason
 
 BY_RULE: Final = frozenset(
     reason.number

@@ -1,4 +1,4 @@
-"""Resolves Ethereum addresses to ledger accounts. See `docs/web3.md` for the user's view.
+"""Resolves Ethereum addresses to ledger accounts. See `docs/guides/web3.md` for the user's view.
 
 Every account has one permanent address. If the account was opened with a single key whose address
 no earlier account has, that is its address; otherwise the 20-byte account id is used. A key's
@@ -11,7 +11,7 @@ from typing import Protocol
 
 from coincurve import PublicKey
 
-from tallystick.network.ethereum import hexes
+from tallystick.network.ethereum import hex_encoding
 from tallystick.network.ethereum.erc20 import reverted
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.wire.eip712 import keccak
@@ -64,7 +64,7 @@ def payee_at(directory: Directory, address: bytes) -> Holder:
     found = found_at(directory, address)
     if found is None:
         sentence = (
-            f"No account has the address {hexes.address(address)}. The payee must ask their bank "
+            f"No account has the address {hex_encoding.address(address)}. The payee must ask their bank "
             "to open an account for this key."
         )
         raise reverted(sentence)
@@ -92,16 +92,16 @@ def payer_of(directory: Directory, address: bytes) -> Holder:
         raise several(address, spent)
     raise RpcError(
         REFUSED,
-        f"The key of {hexes.address(address)} is not the sole signer of any account. Ask your "
+        f"The key of {hex_encoding.address(address)} is not the sole signer of any account. Ask your "
         "bank to open an account for it.",
     )
 
 
 def several(address: bytes, holders: Sequence[Holder]) -> RpcError:
     """Return the error for an address that matches more than one account."""
-    named = ", ".join(hexes.address(each.address) for each in holders[:5])
+    named = ", ".join(hex_encoding.address(each.address) for each in holders[:5])
     return RpcError(
         REFUSED,
-        f"{hexes.address(address)} matches {len(holders)} accounts. Use the address of one of "
+        f"{hex_encoding.address(address)} matches {len(holders)} accounts. Use the address of one of "
         f"them, such as {named}.",
     )

@@ -1,7 +1,7 @@
 """The ERC-20 (EIP-20) interface of assets: functions, the `Transfer` event and ABI encoding.
 
 A contract address is derived from the genesis hash and the asset code, so every client computes the
-same one. The functions are implemented in `tallystick.network.ethereum.calls`.
+same one. The functions are implemented in `tallystick.network.ethereum.contract_calls`.
 """
 
 from collections.abc import Iterable, Mapping

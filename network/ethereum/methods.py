@@ -10,15 +10,9 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from tallystick.network.ethereum import calls, changes
+from tallystick.network.ethereum import contract_calls, filters
 from tallystick.network.ethereum.addresses import payee_at, payer_of
-from tallystick.network.ethereum.documents import (
-    GAS,
-    block_document,
-    log_document,
-    receipt_document,
-    transaction_document,
-)
+from tallystick.network.ethereum.block_parameters import height_from, logs_from
 from tallystick.network.ethereum.erc20 import Assets, Function
 from tallystick.network.ethereum.errors import (
     NO_METHOD,
@@ -27,10 +21,22 @@ from tallystick.network.ethereum.errors import (
     RpcError,
     bad_params,
 )
-from tallystick.network.ethereum.hexes import address, data, data_from, quantity, quantity_from
-from tallystick.network.ethereum.places import height_from, logs_from
-from tallystick.network.ethereum.reads import Reads
-from tallystick.network.proofs.payment_proofs import AT_ONCE_MAX
+from tallystick.network.ethereum.hex_encoding import (
+    address,
+    data,
+    data_from,
+    quantity,
+    quantity_from,
+)
+from tallystick.network.ethereum.json_objects import (
+    GAS,
+    block_document,
+    log_document,
+    receipt_document,
+    transaction_document,
+)
+from tallystick.network.ethereum.ledger_port import Reads
+from tallystick.network.proofs.receipt_batches import AT_ONCE_MAX
 
 Params: TypeAlias = Sequence[Any]
 
@@ -105,7 +111,7 @@ class Methods:
             "tallystick_payee": _payee,
             "tallystick_payer": _payer,
             "tallystick_proofs": _proofs,
-            **changes.FilterMethods(assets, mark).table,
+            **filters.FilterMethods(assets, mark).table,
         }
         """The handlers that read the ledger, by method name."""
 
@@ -130,22 +136,22 @@ class Methods:
 
     def _fixed_call(self, written: object) -> object:
         """Handle an `eth_call` for an asset's name, symbol or decimals, or return `NOT_AT_ONCE`."""
-        called = calls.call_of(self._assets, written)
+        called = contract_calls.call_of(self._assets, written)
         if called is None:  # the asset may have been added recently
             return NOT_AT_ONCE
         if called[1].function not in _FIXED_FUNCTIONS:
             return NOT_AT_ONCE
-        return data(calls.fixed_answer(self._assets, *called))
+        return data(contract_calls.fixed_answer(self._assets, *called))
 
     def _call(self, reads: Reads, params: Params) -> str:
         height = height_from(reads, _at(params, 1))
-        return data(calls.answer_call(reads, self._assets, _at(params, 0), height))
+        return data(contract_calls.answer_call(reads, self._assets, _at(params, 0), height))
 
     def _estimate(self, reads: Reads, params: Params) -> str:
         written = _at(params, 0)
         if not isinstance(written, Mapping):
             raise bad_params("The transaction must be an object with to and data.")
-        calls.check_order(reads, calls.order_of(self._assets, written))
+        contract_calls.check_order(reads, contract_calls.order_of(self._assets, written))
         return quantity(GAS)
 
     def _coins(self, reads: Reads, params: Params) -> str:
@@ -213,8 +219,8 @@ class Methods:
 
         Takes [query, height] and returns the results after that height, with the new cursor.
         """
-        question = changes.question_from(_at(params, 0))
-        news = changes.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
+        question = filters.question_from(_at(params, 0))
+        news = filters.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
         return {"height": quantity(news.height), "found": news.found}
 
 

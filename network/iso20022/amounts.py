@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from tallystick.network.iso20022 import codes
-from tallystick.network.iso20022.formats import Format, plain_number
-from tallystick.network.iso20022.tree import Amount
+from tallystick.network.iso20022 import identifier_codes
+from tallystick.network.iso20022.field_formats import Format, plain_number
+from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire import bounds
 from tallystick.network.wire.money import decimals_of
 
@@ -17,7 +17,7 @@ _SCALES: Final = [100_000, 10_000, 1_000, 100, 10, 1]
 
 def amount_of(text: str, currency: str, kind: Format) -> Amount | str:
     """The amount, or the broken rule. `text` has an amount's form, and `currency` a currency's."""
-    fault = codes.currency_fault(currency, kind.past_currencies)
+    fault = identifier_codes.currency_fault(currency, kind.past_currencies)
     if fault is not None:
         return f"is in {currency}, which {fault}"
     decimals = decimals_of(currency)

@@ -7,7 +7,7 @@ import codecs
 import re
 from typing import Final
 
-from tallystick.network.iso20022.faults import Unreadable
+from tallystick.network.iso20022.errors import Unreadable
 
 HEAD_BYTES: Final = 1_024
 """Within these a declaration ends."""

@@ -11,19 +11,19 @@ from typing import Any, Final
 import msgspec
 from msgspec import structs
 
-from tallystick.network.iso20022.canonical import content_hash
-from tallystick.network.iso20022.shared import SALT_BYTES, message_root
-from tallystick.network.proofs.document import (
+from tallystick.network.iso20022.canonical_form import content_hash
+from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
+from tallystick.network.proofs.json_format import (
     document_of,
     receipt_from_document,
     receipt_to_document,
 )
-from tallystick.network.proofs.naming import named_by
+from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.receipts import Receipt, Receipt2, Status
-from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED, Verdict, expect, run
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 
 FORMAT: Final = "tallystick/message"

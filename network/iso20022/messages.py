@@ -8,15 +8,16 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from tallystick.network.iso20022 import bounds, building, canonical, elements, rules
-from tallystick.network.iso20022.faults import Fault, Unreadable
-from tallystick.network.iso20022.parsing import parse, parsed
-from tallystick.network.iso20022.reading import Reading
-from tallystick.network.iso20022.structure import FREE, Group
+from tallystick.network.iso20022 import bounds, business_rules, message_definitions, value_builder
+from tallystick.network.iso20022 import canonical_form as canonical
+from tallystick.network.iso20022.document_reader import Reading
+from tallystick.network.iso20022.errors import Fault, Unreadable
+from tallystick.network.iso20022.structure_notation import FREE, Group
 from tallystick.network.iso20022.values import Content, Header
+from tallystick.network.iso20022.xml_parser import parse, parsed
 
 if TYPE_CHECKING:
-    from tallystick.network.iso20022.schemas import Judge, Schemas
+    from tallystick.network.iso20022.xsd_validation import Judge, Schemas
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 
@@ -105,7 +106,7 @@ class _Finder:
             raise Unreadable(f"The file holds more than {bounds.MESSAGES_MAX} messages: split it.")
         self._seen += 1
         self._name = namespace.removeprefix(NAMESPACE)
-        known = elements.HEADERS if tag == "AppHdr" else elements.DOCUMENTS
+        known = message_definitions.HEADERS if tag == "AppHdr" else message_definitions.DOCUMENTS
         if tag == "AppHdr":
             self._lonely()
         in_orders = self._in_orders and self._name.startswith("pain.001.")
@@ -163,7 +164,7 @@ class _Finder:
         """Add the orders that have ended, each as a message."""
         cut = reading.orders.take() if reading.orders is not None else []
         head = self._header
-        header = building.header(head.root) if cut and head and not head.faults else None
+        header = value_builder.header(head.root) if cut and head and not head.faults else None
         self._messages += [
             Message(self._name, each.line, header, each.content, each.canonical, order=each.number)
             for each in cut
@@ -213,10 +214,10 @@ def _message(name: str, reading: Reading, head: Reading | None) -> Message:
     if not reading.faults and isinstance(reading.root.content, Group) and reading.root.children:
         body = reading.root.children[0]
         if isinstance(body.content, Group):
-            content = building.MESSAGES[body.content.name](body, body)
+            content = value_builder.MESSAGES[body.content.name](body, body)
     if head is not None and not head.faults:
-        header = building.header(head.root)
-        for path, value, rule in rules.disagreements(header, name, content):
+        header = value_builder.header(head.root)
+        for path, value, rule in business_rules.disagreements(header, name, content):
             at = head.root.find(path)
             head.tell(f"AppHdr/{path}", value, rule, at.line if at else head.line)
     parts = [each for each in (head, reading) if each is not None]

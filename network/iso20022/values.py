@@ -6,7 +6,7 @@ Texts are as the sender wrote them; moments too, with their offset from UTC. Wha
 from dataclasses import dataclass, field
 from datetime import date
 
-from tallystick.network.iso20022.tree import Amount
+from tallystick.network.iso20022.xml_element import Amount
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,30 +3,36 @@
 This module defines their content, quorum rule, file format and verification. A checkpoint at height
 h covers a tree of h + 1 block hashes, including its own.
 
-`tallystick.node.core.sharing.checkpoints` decides when validators sign. The signature scheme is in
+`tallystick.node.core.sync.checkpoints` decides when validators sign. The signature scheme is in
 `tallystick.network.wire.bls`, and the text form for log witnesses is in
-`tallystick.network.proofs.notes`.
+`tallystick.network.proofs.signed_notes`.
 """
 
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.certificates import CertVote
-from tallystick.network.proofs.members import MemberSet
-from tallystick.network.proofs.notes import LogHead, Note, NoteKey, ed25519_line, verify_lines
+from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipts import EpochStep
-from tallystick.network.proofs.verdict import Verdict
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire import bls, bounds, readable
+from tallystick.network.proofs.signed_notes import (
+    LogHead,
+    Note,
+    NoteKey,
+    ed25519_line,
+    verify_lines,
+)
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire import bls, bounds, json_codec
 from tallystick.network.wire.blocks import U64, Hash
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, Parameters, genesis_hash
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tallystick.network.wire.membership import BlsSignature
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.signing import checkpoint_message
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.vote_signing import checkpoint_message
 
 Bitmap = Annotated[bytes, Meta(min_length=8, max_length=8)]
 FORMAT: Final = "tallystick/checkpoint"
@@ -172,12 +178,12 @@ def check_note(note: Note, genesis: Genesis, members: MemberSet) -> list[NodeId]
 
 def document_to_bytes(document: CheckpointDocument) -> bytes:
     """Serialize a checkpoint as a JSON file with named fields and lowercase hex."""
-    return readable.to_json(document)
+    return json_codec.to_json(document)
 
 
 def document_from_bytes(data: bytes) -> CheckpointDocument:
     """Parse a checkpoint file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
-    return readable.from_json(data, CheckpointDocument, bounds.RECEIPT_BYTES_MAX)
+    return json_codec.from_json(data, CheckpointDocument, bounds.RECEIPT_BYTES_MAX)
 
 
 def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict:

@@ -5,7 +5,7 @@
 contains the history root.
 
 `Outcome2`, `Receipt2` and `Bundle2` are the version 2 formats, used from protocol level 2. Each
-codec reads both versions. Verification is in `tallystick.network.proofs.verify`.
+codec reads both versions. Verification is in `tallystick.network.proofs.verifier`.
 """
 
 from enum import IntEnum
@@ -14,14 +14,14 @@ from typing import Annotated, Final, Literal, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.network.proofs.certificates import Certificate
-from tallystick.network.proofs.findings import SHOWN_FINDINGS, ShownFindings
-from tallystick.network.proofs.printing import readable
+from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, ShownFindings
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import U64, Hash, Header, Result
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.membership import EpochMembers
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 
 T = TypeVar("T")
 Path = Annotated[tuple[Hash, ...], Meta(max_length=bounds.MERKLE_PATH_MAX)]

@@ -28,7 +28,7 @@ from tallystick.network.proofs.state_proof import (
     nibble_of,
     verify_state,
 )
-from tallystick.network.wire.faults import broken, invariant
+from tallystick.network.wire.errors import broken, invariant
 
 __all__ = [
     "EMPTY_ROOT", "Layer", "StateMap", "StateProof", "blind_of", "blinded_leaves", "leaf_hash", "verify_state",

@@ -2,7 +2,7 @@
 
 A statement combines an account's records at two or more points in time with the receipts of the
 payments between them. Shared data appears only once. Verification is in
-`tallystick.network.proofs.statement`.
+`tallystick.network.proofs.statement_verifier`.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from typing import Annotated, Final, Literal, NamedTuple, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.network.proofs.outcomes import ended_later
+from tallystick.network.proofs.outcome_checks import ended_later
 from tallystick.network.proofs.receipts import (
     INTERIM,
     OUTCOME,
@@ -24,9 +24,9 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     Status,
 )
-from tallystick.network.proofs.records import ProvenRecord
 from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.wire import bounds, readable
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId
@@ -186,7 +186,7 @@ def statement_to_bytes(statement: ProvenStatement) -> bytes:
     Returns:
         UTF-8 JSON with named fields and bytes as lowercase hex.
     """
-    return readable.to_json(statement)
+    return json_codec.to_json(statement)
 
 
 def statement_from_bytes(data: bytes) -> ProvenStatement:
@@ -201,7 +201,7 @@ def statement_from_bytes(data: bytes) -> ProvenStatement:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    return readable.from_json(data, ProvenStatement, STATEMENT_BYTES_MAX)
+    return json_codec.from_json(data, ProvenStatement, STATEMENT_BYTES_MAX)
 
 
 def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:

@@ -29,8 +29,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from tallystick.network.durable import sync_folder
-from tallystick.network.wire.faults import OperationalError
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError
 
 VALID_DAYS = 3_650
 """The validity of generated certificates: ten years. Pinned peers ignore the dates."""

@@ -6,7 +6,7 @@ from arkworks. Non-canonical encodings, the identity and points outside the subg
 
 Aggregating signatures over one message is safe only for keys with a proof of possession, so call
 `verify_possession` before accepting a key. The signed messages are defined in
-`tallystick.network.wire.signing`. Key storage is left to the caller.
+`tallystick.network.wire.vote_signing`. Key storage is left to the caller.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from typing import Final
 from py_arkworks_bls12381 import GT, G1Point, G2Point, Scalar
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import invariant
+from tallystick.network.wire.errors import invariant
 
 KEY_BYTES: Final = 48
 SIGNATURE_BYTES: Final = 96

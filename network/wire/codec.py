@@ -15,8 +15,8 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec import inspect
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 
 T = TypeVar("T")
 

@@ -18,10 +18,10 @@ from typing import Any, Final, TypeAlias, cast
 from sha3 import keccak_256
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import broken
+from tallystick.network.wire.errors import broken
 from tallystick.network.wire.hashing import payment_digests, transfer_digests
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.text import small
+from tallystick.network.wire.text_checks import small
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,

@@ -10,8 +10,8 @@ from enum import IntEnum
 from typing import Final
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused, invariant
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.reason_codes import RejectReason
 
 
 class Channel(IntEnum):

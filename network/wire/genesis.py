@@ -11,14 +11,14 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.network.wire import bls, bounds, readable
+from tallystick.network.wire import bls, bounds, json_codec
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.keys import check_spend_key, check_vote_key
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, Name, SpareEntry
-from tallystick.network.wire.text import is_name
+from tallystick.network.wire.text_checks import is_name
 from tallystick.network.wire.transactions import AssetCode, Bytes16, KeyBytes, TimeMs
 
 _GENESIS = Tag(b"tallystick/genesis")
@@ -77,7 +77,7 @@ class Parameters(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     pipeline: Annotated[int, Meta(ge=1, le=bounds.PIPELINE_MAX)] = 2
     block_transactions_max: Annotated[int, Meta(ge=1, le=bounds.BLOCK_TRANSACTIONS_MAX)] = 2_000
     block_work_max: Annotated[int, Meta(ge=10, le=1_000_000)] = 40_000
-    """The maximum execution cost of a block; see `tallystick.contracts.machine.work_of`."""
+    """The maximum execution cost of a block; see `tallystick.contracts.state_machine.work_of`."""
     checkpoint_blocks: Annotated[int, Meta(ge=10, le=1_000_000)] = 100
     """The checkpoint interval in blocks.
 
@@ -155,7 +155,7 @@ def genesis_to_json(genesis: Genesis) -> bytes:
     Returns:
         UTF-8 JSON with named fields, bytes as hex and two-space indentation.
     """
-    return readable.to_json(genesis)
+    return json_codec.to_json(genesis)
 
 
 def genesis_from_json(data: bytes) -> Genesis:
@@ -172,7 +172,7 @@ def genesis_from_json(data: bytes) -> Genesis:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    return readable.from_json(data, Genesis, bounds.GENESIS_FILE_BYTES_MAX)
+    return json_codec.from_json(data, Genesis, bounds.GENESIS_FILE_BYTES_MAX)
 
 
 RULES_KNOWN: Final = (1, 4)

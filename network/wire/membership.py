@@ -2,7 +2,7 @@
 
 `Result.next_epoch` is the digest of these bytes. The genesis document defines the set for epoch 0,
 and the last block of each epoch commits to the next set. Quorum sizes are in
-`tallystick.network.proofs.members`, and the rules for changing the set are in
+`tallystick.network.proofs.validator_set`, and the rules for changing the set are in
 `tallystick.contracts.membership`.
 """
 

@@ -6,8 +6,8 @@ Only one text format is accepted, and sums saturate instead of overflowing.
 from typing import Final
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 
 _DIGITS: Final = frozenset("0123456789")
 

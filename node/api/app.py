@@ -9,50 +9,50 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.node.api import (
-    addresses,
+    address_lookup,
     backup,
+    block_feed,
     checkpoints,
-    following,
+    diagnostics,
     ledger_reads,
-    operating,
     root_keys,
-    stalls,
-    submitting,
+    status_handlers,
+    submission,
 )
-from tallystick.node.api.frame import Front, Handler, make_frame
-from tallystick.node.api.openapi import openapi_document
-from tallystick.node.api.parts import PARTS, TURNS, ApiParts
-from tallystick.node.api.route import Route
-from tallystick.node.api.turns import Turns
+from tallystick.node.api.cpu_throttle import Turns
+from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
+from tallystick.server.http.middleware import Front, Handler, make_frame
+from tallystick.server.http.openapi import openapi_document
+from tallystick.server.http.route import Route
 
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     {
-        "submit": submitting.submit,
+        "submit": submission.submit,
         "receipt": ledger_reads.receipt,
         "used_ids": ledger_reads.used_ids,
         "absence": ledger_reads.absence,
         "transaction": ledger_reads.transaction,
         "account": ledger_reads.account,
-        "address": addresses.address,
+        "address": address_lookup.address,
         "root_keys": root_keys.root_keys,
         "record": ledger_reads.record,
         "block": ledger_reads.block,
-        "blocks": following.blocks,
+        "blocks": block_feed.blocks,
         "checkpoint_latest": checkpoints.newest,
         "checkpoint": checkpoints.at_height,
         "consistency": checkpoints.consistency,
         "links": checkpoints.links,
-        "status": operating.status,
-        "why_stalled": stalls.why_stalled,
-        "hand_over": operating.hand_over,
-        "ready": operating.ready,
+        "status": status_handlers.status,
+        "why_stalled": diagnostics.why_stalled,
+        "hand_over": status_handlers.hand_over,
+        "ready": status_handlers.ready,
         "backup": backup.backup,
-        "evidence": stalls.evidence,
-        "genesis": operating.genesis,
-        "healthz": operating.healthz,
-        "readyz": operating.readyz,
-        "metrics": operating.metrics,
-        "openapi": operating.openapi,
+        "evidence": diagnostics.evidence,
+        "genesis": status_handlers.genesis,
+        "healthz": status_handlers.healthz,
+        "readyz": status_handlers.readyz,
+        "metrics": status_handlers.metrics,
+        "openapi": status_handlers.openapi,
     }
 )
 
@@ -66,7 +66,9 @@ def make_app(
     app[PARTS] = parts
     app[backup.BACKING_UP] = asyncio.Lock()
     app[TURNS] = Turns()
-    app[following.WAITING] = set()
-    app.on_shutdown.append(following.end_waits)
-    app[operating.OPENAPI] = operating.encode_document(openapi_document(routes, parts.version))
+    app[block_feed.WAITING] = set()
+    app.on_shutdown.append(block_feed.end_waits)
+    app[status_handlers.OPENAPI] = status_handlers.encode_document(
+        openapi_document(routes, parts.version)
+    )
     return app

@@ -12,13 +12,14 @@ from contextlib import suppress
 import structlog
 from aiohttp import hdrs, web
 
-from tallystick.network.wire.faults import OperationalError, Refused, present
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.api import bounds, schemas
-from tallystick.node.api.accepting import wants_json_alone
-from tallystick.node.api.frame import PRINCIPAL
-from tallystick.node.api.parts import PARTS
-from tallystick.node.upkeep.segments import framed
+from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api import schemas
+from tallystick.node.api.dependencies import PARTS
+from tallystick.node.maintenance.backup_segments import framed
+from tallystick.server import bounds
+from tallystick.server.http.content_negotiation import wants_json_alone
+from tallystick.server.http.middleware import PRINCIPAL
 
 BACKING_UP: web.AppKey[asyncio.Lock] = web.AppKey("backing_up", asyncio.Lock)
 

@@ -9,11 +9,12 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.checkpoints import document_to_bytes
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.api import bounds, schemas
-from tallystick.node.api.accepting import wants_json_alone
-from tallystick.node.api.parts import PARTS, TURNS
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api import schemas
+from tallystick.node.api.dependencies import PARTS, TURNS
+from tallystick.server import bounds
+from tallystick.server.http.content_negotiation import wants_json_alone
 
 NOTE_TYPE: Final = "text/plain"
 LINK_BYTES: Final = 32

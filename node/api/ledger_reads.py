@@ -18,26 +18,27 @@ import msgspec
 from aiohttp import web
 from pydantic import BaseModel
 
-from tallystick.network.proofs.document import receipt_to_bytes, to_document
-from tallystick.network.proofs.governed import ASSETS_KEY, RULES_KEY
+from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
+from tallystick.network.proofs.json_format import receipt_to_bytes, to_document
 from tallystick.network.proofs.receipts import Receipt, Status, for_customer, without_findings
-from tallystick.network.proofs.records import APPOINTED, TIER_KEY, key_of, record_to_bytes
-from tallystick.network.proofs.verify import ACCOUNT_KEY
+from tallystick.network.proofs.state_records import APPOINTED, TIER_KEY, key_of, record_to_bytes
+from tallystick.network.proofs.verifier import ACCOUNT_KEY
 from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.faults import Refused, present
+from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import decimals_of
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Payment, parties_of
 from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
-from tallystick.node.api import bounds, schemas
-from tallystick.node.api.frame import PRINCIPAL
-from tallystick.node.api.outcomes import became
-from tallystick.node.api.parts import PARTS, TURNS, ApiParts
+from tallystick.node.api import schemas
+from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
+from tallystick.node.api.outcome_summary import became
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.schemas import plain
-from tallystick.node.api.submitting import body_of, read_body
-from tallystick.node.api.tokens import Principal, Scope
+from tallystick.node.api.submission import body_of, read_body
+from tallystick.server import bounds
+from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.server.http.middleware import PRINCIPAL
 
 _HEX = re.compile(r"[0-9a-fA-F]*")
 _UNTIL_MS = re.compile(r"[0-9]{1,16}")

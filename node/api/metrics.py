@@ -9,9 +9,9 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.api.accepting import OPEN_METRICS, prefers_open_metrics
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.ports import StatusView
+from tallystick.server.http.content_negotiation import OPEN_METRICS, prefers_open_metrics
 
 _SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 

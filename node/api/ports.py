@@ -1,21 +1,21 @@
 """What the HTTP API needs of the node: to submit transactions, and to read the certified ledger and the node's status.
 
-`node.compose` connects these ports to `node.runtime.driver` and `node.core`; tests connect them to fakes. Attributes
+`node.composition` connects these ports to `node.runtime.event_loop` and `node.core`; tests connect them to fakes. Attributes
 are read-only here, whatever the object behind the port allows.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from tallystick.consensus.stalls import Waiting
-from tallystick.contracts.aml.windows import Window
-from tallystick.network.proofs.absence import AbsenceProof
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.consensus.stall_status import Waiting
+from tallystick.contracts.aml.rolling_window import Window
 from tallystick.network.proofs.checkpoints import CheckpointDocument
-from tallystick.network.proofs.evidence_file import EvidenceFile
-from tallystick.network.proofs.notes import Note
+from tallystick.network.proofs.equivocation_file import EvidenceFile
+from tallystick.network.proofs.non_inclusion import AbsenceProof
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.proofs.records import ProvenRecord
+from tallystick.network.proofs.signed_notes import Note
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId
 from tallystick.network.wire.transactions import Ready
@@ -124,7 +124,7 @@ class Ledger(Protocol):
 
     def block(self, height: int, /) -> BlockView | None: ...
     def run(self, first: int, /) -> bytes:
-        """Return the encoded `node.core.sharing.runs.GivenRun` of the blocks from `first` on. May raise
+        """Return the encoded `node.core.sync.block_ranges.GivenRun` of the blocks from `first` on. May raise
         `Refused(BELOW_SNAPSHOT)`."""
         ...
 

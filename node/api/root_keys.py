@@ -5,12 +5,12 @@ Whoever asks hears the keys and how many of them must sign, and nothing else of 
 
 from aiohttp import web
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.parts import PARTS
-from tallystick.node.api.stalls import lag
+from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.diagnostics import lag
 
 
 async def root_keys(request: web.Request) -> web.Response:

@@ -7,10 +7,11 @@ rows, and the guarded ones among them only to `read:all`.
 
 from dataclasses import replace
 
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.api import bounds, schemas
-from tallystick.node.api.route import Route
-from tallystick.node.api.tokens import Scope
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api import schemas
+from tallystick.server import bounds
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.route import Route
 
 _SUBMITTERS = frozenset({Scope.SUBMIT})
 _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})

@@ -1,7 +1,7 @@
-"""The shapes of every JSON request and answer, as pydantic models; `openapi` is generated from them.
+"""The shapes of every JSON request and answer, as pydantic models; `server.http.openapi` is generated from them.
 
 Bytes are lower-case hex without 0x in answers; requests may carry 0x and capitals. Amounts are integers in minor units, times
-milliseconds since 1970. A receipt document's own format is written down in docs/formats.md.
+milliseconds since 1970. A receipt document's own format is written down in docs/reference/wire-formats.md.
 """
 
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Struct
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
-from tallystick.node.api import bounds
+from tallystick.server import bounds
 
 HexIn: TypeAlias = Annotated[str, StringConstraints(pattern=r"^(0x)?([0-9a-fA-F]{2})+$")]
 Hex: TypeAlias = Annotated[str, StringConstraints(pattern=r"^([0-9a-f]{2})*$")]
@@ -108,7 +108,7 @@ class IdsResponse(_Model):
     transactions: list[Hex] = []
     """With `?receipts=yes`: what was signed under the used ids, as far as it fits into an answer."""
     bundles: list[Hex] = []
-    """And its receipts: one bundle (docs/formats.md) for each block."""
+    """And its receipts: one bundle (docs/reference/wire-formats.md) for each block."""
 
 
 class TransactionResponse(_Model):
@@ -325,7 +325,7 @@ class WhyStalledResponse(_Model):
     stalled: bool
     sentence: str
     phase: str
-    """What is missing: proposal, prepare votes, commit votes, view-change messages, new view, ... (docs/operating.md)."""
+    """What is missing: proposal, prepare votes, commit votes, view-change messages, new view, ... (docs/operations/run-a-node.md)."""
     awaited: list[AwaitedMember]
     needed: int
     """How many of `awaited` would be enough."""

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 from aiohttp import web
 
-from tallystick.network.background import in_background
+from tallystick.common.background_tasks import in_background
 from tallystick.node.api.schemas import WhyStalledResponse
 
 LOOK_S: Final = 5.0

@@ -8,12 +8,12 @@ from aiohttp import web
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from tallystick.network.transport.links import Links
+from tallystick.network.transport.peer_connections import Links
+from tallystick.node.api.dependencies import ApiParts
+from tallystick.node.api.diagnostics import explained
 from tallystick.node.api.metrics import NodeGauges
-from tallystick.node.api.operating import members_missing, missing_for_ready
-from tallystick.node.api.parts import ApiParts
 from tallystick.node.api.stall_log import log_stalls
-from tallystick.node.api.stalls import explained
+from tallystick.node.api.status_handlers import members_missing, missing_for_ready
 from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.telemetry import Reading
 

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import structlog
 
-from tallystick.network.wire.faults import Refused
-from tallystick.node.api.problems import OVERLOAD
+from tallystick.network.wire.errors import Refused
 from tallystick.node.api.schemas import TransactionResult
 from tallystick.node.core.effects import Answer
+from tallystick.server.http.error_responses import OVERLOAD
 
 HEIGHTS_MAX: Final = 16
 """Blocks that one line names. A request of 2,048 transactions fits into a few."""

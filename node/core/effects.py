@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.network.wire.ids import BodyId, NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 
 
 class DiskBatch(Struct, frozen=True):

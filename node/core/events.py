@@ -6,7 +6,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from tallystick.network.wire.ids import BodyId, NodeId, ParticipantId, TxDigest
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 
 

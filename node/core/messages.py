@@ -4,7 +4,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import U64, Hash, Header, Result
@@ -12,7 +12,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.transactions import SignatureBytes
-from tallystick.node.core.ledger.horizon import Horizon
+from tallystick.node.core.ledger.pruning_boundary import Horizon
 
 Raw = Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
 Id = Annotated[BodyId, Meta(min_length=32, max_length=32)]

@@ -1,4 +1,4 @@
-"""The interfaces that the core requires from its environment. Only `node.compose` binds them to
+"""The interfaces that the core requires from its environment. Only `node.composition` binds them to
 implementations.
 """
 

@@ -7,18 +7,19 @@ only once the step's write batch is durable, and the engine receives its own vot
 
 from typing import assert_never
 
-from tallystick.consensus import api
-from tallystick.network.proofs.certificates import Certificate
-from tallystick.network.wire.faults import InvariantError, Refused
+from tallystick.consensus import engine_api
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.frames import Channel, unpack
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.network.wire.keys import verify_vote
-from tallystick.node.core import restoring
+from tallystick.node.core import recovery
 from tallystick.node.core.block_time import TimeOfDay
+from tallystick.node.core.effect_collector import Durable, Step
 from tallystick.node.core.effects import Effects, Halt, TraceEvent
-from tallystick.node.core.engines import CULPABLE, engine_of
-from tallystick.node.core.epochs import BYSTANDER_POLL_MS, forget_epoch, refuse_all
+from tallystick.node.core.engine_factory import CULPABLE, engine_of
+from tallystick.node.core.epoch_change import BYSTANDER_POLL_MS, forget_epoch, refuse_all
 from tallystick.node.core.events import (
     BodiesChecked,
     BodyVerdict,
@@ -38,8 +39,11 @@ from tallystick.node.core.events import (
 )
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import content_of
-from tallystick.node.core.ledger.layers import Layer
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.mempool.batch_forwarder import SEND_ON_COUNT, SEND_ON_MS
+from tallystick.node.core.mempool.intake import Intake
+from tallystick.node.core.mempool.prechecks import pool_of
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
     AskBlocks,
@@ -47,25 +51,21 @@ from tallystick.node.core.messages import (
     Blocks,
     GiveBlockData,
 )
-from tallystick.node.core.moments import Moments
+from tallystick.node.core.outage_timers import Moments
 from tallystick.node.core.peers import Peers
-from tallystick.node.core.pool.forwarding import SEND_ON_COUNT, SEND_ON_MS
-from tallystick.node.core.pool.intake import Intake
-from tallystick.node.core.pool.prechecks import pool_of
 from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
-from tallystick.node.core.proposals.fairness import Fairness
-from tallystick.node.core.proposals.judging import Judging
-from tallystick.node.core.proposals.proposing import Proposing
-from tallystick.node.core.sharing.asking import ask_for_missing
-from tallystick.node.core.sharing.catch_up import CatchUp, looked_up
-from tallystick.node.core.sharing.checkpoints import Checkpoints
-from tallystick.node.core.sharing.evidence_kept import EvidenceKept
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
-from tallystick.node.core.sharing.quorum_reads import QuorumReads
-from tallystick.node.core.sharing.serving import Served
+from tallystick.node.core.proposals.block_builder import Proposing
+from tallystick.node.core.proposals.censorship_detection import Fairness
+from tallystick.node.core.proposals.validation import Judging
 from tallystick.node.core.status import NodeStatus
-from tallystick.node.core.step import Durable, Step
-from tallystick.node.core.telling import status_of, tell_clock
+from tallystick.node.core.status_report import status_of, tell_clock
+from tallystick.node.core.sync.block_server import Served
+from tallystick.node.core.sync.catch_up import CatchUp, looked_up
+from tallystick.node.core.sync.checkpoints import Checkpoints
+from tallystick.node.core.sync.evidence_store import EvidenceKept
+from tallystick.node.core.sync.fetcher import ask_for_missing
+from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tallystick.node.core.sync.quorum_reads import QuorumReads
 
 
 class Replica:
@@ -107,9 +107,9 @@ class Replica:
         self._started = False
         self._store = store
         self._step = Step()
-        self._guard_to_repeat = restoring.guard_to_repeat(self.ledger, guard)
-        self._crypto = restoring.Crypto(signer, verify)
-        self._begin(restoring.restored(self.ledger, self.judging, guard), now_ms)
+        self._guard_to_repeat = recovery.guard_to_repeat(self.ledger, guard)
+        self._crypto = recovery.Crypto(signer, verify)
+        self._begin(recovery.restored(self.ledger, self.judging, guard), now_ms)
 
     # -- Entry point -------------------------------------------------------------------------------
 
@@ -143,14 +143,14 @@ class Replica:
         self._quiet_until_ms = self._wakes_ms()
         return step.effects(token, min(self._engine.deadline_ms, self._quiet_until_ms))
 
-    def _begin(self, restored: api.Restored, now_ms: int) -> None:
+    def _begin(self, restored: engine_api.Restored, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
         self._epoch, self._work = ledger.members.epoch, (0, 0, 0)
         self.moments = Moments.of(self.me, ledger.members.ids, ledger.height, now_ms)
         self.peers.epoch_of(ledger.members.ids)
         self.fairness = Fairness.of(self.pool, ledger.genesis.parameters)
-        engine, setup = ledger.genesis.engine, restoring.setup_of(ledger, self.me)
+        engine, setup = ledger.genesis.engine, recovery.setup_of(ledger, self.me)
         self._engine = engine_of(engine, setup, self._crypto, restored, now_ms)
 
     def _turn_epoch(self, now_ms: int) -> None:
@@ -160,13 +160,13 @@ class Replica:
         step = self._step
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
-        self._begin(restoring.next_epoch(self.ledger, guard), now_ms)
+        self._begin(recovery.next_epoch(self.ledger, guard), now_ms)
         forget_epoch(self.ledger, self.judging, self.pool, self._batches.forwarding)
         step.trace("epoch", epoch=self._epoch, votes=self.votes)
         for peer in self.peers.members:
             self.moments.up(peer)
-            self._drive(api.PeerUp(peer), now_ms)
-        self._drive(api.Tick(), now_ms)
+            self._drive(engine_api.PeerUp(peer), now_ms)
+        self._drive(engine_api.Tick(), now_ms)
 
     @property
     def votes(self) -> bool:
@@ -177,7 +177,7 @@ class Replica:
         self._started = True
         self._step.guard = self._guard_to_repeat
         self.intake.disk.restart(self._step)
-        self._drive(api.Tick(), now_ms)
+        self._drive(engine_api.Tick(), now_ms)
 
     def _dispatch(self, event: Event, now_ms: int) -> bool:
         """Dispatch an event to its handler. Return whether any state outside the engine may have
@@ -206,7 +206,7 @@ class Replica:
             case Forget(pairs, read_at):
                 self.ledger.forget(pairs, read_at)
             case HandOver(to):
-                self._drive(api.HandOver(to), now_ms)
+                self._drive(engine_api.HandOver(to), now_ms)
             case ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
                 self._retry_validation(now_ms)
@@ -216,7 +216,7 @@ class Replica:
                 self.peers.left(peer)
                 if peer in self.ledger.members:
                     self.moments.down(peer, now_ms)
-                    self._drive(api.PeerDown(peer), now_ms)
+                    self._drive(engine_api.PeerDown(peer), now_ms)
             case Tick():
                 self._on_tick(now_ms)
             case _:
@@ -238,7 +238,7 @@ class Replica:
             self._retry_validation(now_ms)  # the leader has sent the block we were about to fetch
         while (work := self.intake.raises.work(self._engine)) != self._work:
             self._work = work
-            self._drive(api.WorkWaiting(*work), now_ms)
+            self._drive(engine_api.WorkWaiting(*work), now_ms)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
         if self.reads.waits:
@@ -251,14 +251,14 @@ class Replica:
 
     def _serve_readers(self, now_ms: int) -> None:
         if (round_ := self.reads.round_due(now_ms, self.ledger.members.epoch)) is not None:
-            self._drive(api.ReadIndex(round_), now_ms)
+            self._drive(engine_api.ReadIndex(round_), now_ms)
         for token in self.reads.readable(self.ledger.height):
             self._step.readable(token)
 
     def _on_tick(self, now_ms: int) -> None:
         if self.judging.waits or self.catch_up.behind:
             self._retry_validation(now_ms)
-        self._drive(api.Tick(), now_ms)
+        self._drive(engine_api.Tick(), now_ms)
         if now_ms >= self._send_on_ms:
             self._send_on_ms = now_ms + SEND_ON_MS
             leader = self._engine.status().leader
@@ -283,7 +283,7 @@ class Replica:
         self.peers.came(peer)
         self.moments.up(peer)
         if peer in self.ledger.members:
-            self._drive(api.PeerUp(peer), now_ms)
+            self._drive(engine_api.PeerUp(peer), now_ms)
             self.intake.members.send_oldest(peer, self.pool.arrived, len(self.pool), self._step)
         self.checkpoints.peer_up(peer, self._step)
 
@@ -293,7 +293,8 @@ class Replica:
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
         asked = [
-            self._drive(api.MessageReceived(self.me, message), now_ms) for message in durable.own
+            self._drive(engine_api.MessageReceived(self.me, message), now_ms)
+            for message in durable.own
         ]
         return any(asked) or bool(durable.received) or not self.votes  # a non-voter keeps polling
 
@@ -309,7 +310,7 @@ class Replica:
             elif not self.votes:
                 pass  # a non-voter processes only final blocks
             elif channel is Channel.CONSENSUS:
-                return self._drive(api.MessageReceived(peer, payload), now_ms)
+                return self._drive(engine_api.MessageReceived(peer, payload), now_ms)
             elif channel is Channel.BODIES:
                 wanted = self.judging.wanted_bodies
                 self.intake.members.on_frame(peer, payload, wanted, now_ms, self._step)
@@ -356,11 +357,11 @@ class Replica:
         if applied and certificate is not None:
             if not self.votes:
                 self.catch_up.poll(now_ms)  # there may be more blocks
-            self._drive(api.CaughtUp(certificate), now_ms)
+            self._drive(engine_api.CaughtUp(certificate), now_ms)
 
     # -- Consensus engine --------------------------------------------------------------------------
 
-    def _drive(self, event: api.Event, now_ms: int) -> bool:
+    def _drive(self, event: engine_api.Event, now_ms: int) -> bool:
         """Deliver an event to the consensus engine and perform the resulting effects. Return False
         if there were none.
         """
@@ -375,54 +376,54 @@ class Replica:
                 return True
         return asked
 
-    def _carry_out(self, effect: api.Effect, now_ms: int) -> api.Event | None:
+    def _carry_out(self, effect: engine_api.Effect, now_ms: int) -> engine_api.Event | None:
         step = self._step
         match effect:
-            case api.Trace(name, facts):
+            case engine_api.Trace(name, facts):
                 step.trace_events.append(TraceEvent(name, facts))
                 if name in CULPABLE:
                     step.trace("peer-garbage", peer=facts["sender"], reason=name)
-            case api.SendMessage(message, to, after_sync):
+            case engine_api.SendMessage(message, to, after_sync):
                 if after_sync:
                     if to != self.me:
                         step.send_after_sync(Channel.CONSENSUS, message, to)
                     step.durable.own.append(message)
                 else:
                     step.send(Channel.CONSENSUS, message, to)
-            case api.PersistGuard(record):
+            case engine_api.PersistGuard(record):
                 step.pairs[schema.GUARD] = step.guard = record
-            case api.PersistRecord(record):
+            case engine_api.PersistRecord(record):
                 step.pairs[schema.ENGINE] = record
-            case api.PersistBlock(block):
+            case engine_api.PersistBlock(block):
                 # A vote implies that we store the block's transactions too, and a client may have
                 # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
                 self.judging.hold(block.link, content_of(block), needed=True)
                 if block.height > self.ledger.height:
                     step.pairs[schema.PENDING + block.link] = block.data
-            case api.ValidateBlock():
+            case engine_api.ValidateBlock():
                 return self.judging.validate(effect, now_ms, step)
-            case api.Final(block, certificate):
+            case engine_api.Final(block, certificate):
                 return self._served_fairly(block.link, certificate, now_ms)
-            case api.CacheBlock(block):
+            case engine_api.CacheBlock(block):
                 self.judging.hold(block.link, content_of(block), needed=False)
-            case api.MakeBlock():
+            case engine_api.MakeBlock():
                 self._batches.flush(now_ms, step, force=True)
                 return self.proposing.make(effect, now_ms, step)
-            case api.Behind(certificate):
+            case engine_api.Behind(certificate):
                 return self._behind(certificate, now_ms)
-            case api.IndexKnown(round_, index):
+            case engine_api.IndexKnown(round_, index):
                 self.reads.known(round_, index)
-            case api.EpochAhead(sender):
+            case engine_api.EpochAhead(sender):
                 self.catch_up.hint(sender, now_ms)
-            case api.ViewEntered():
+            case engine_api.ViewEntered():
                 self.judging.view_entered()
                 self.fairness.view_entered()
                 self.intake.raises.put_back()
                 self._step.trace("pool-put-back", waiting=len(self.pool))
-            case api.ReportEvidence(evidence):
+            case engine_api.ReportEvidence(evidence):
                 self._evidence.keep(evidence, step)
-            case api.Anomaly(sentence, halt):
+            case engine_api.Anomaly(sentence, halt):
                 step.trace("alarm", sentence=sentence)
                 if halt:
                     # the engine has stopped signing, so the replica must too
@@ -432,13 +433,13 @@ class Replica:
                 assert_never(effect)
         return None
 
-    def _behind(self, certificate: Certificate, now_ms: int) -> api.Event | None:
+    def _behind(self, certificate: Certificate, now_ms: int) -> engine_api.Event | None:
         if not self.catch_up.behind:
             self.moments.behind_since_ms = now_ms
         self.catch_up.toward(certificate, now_ms)
         return self._try_locally(now_ms)
 
-    def _try_locally(self, now_ms: int) -> api.Event | None:
+    def _try_locally(self, now_ms: int) -> engine_api.Event | None:
         """Finalize a certified block that we did not vote for, if we have it and all its ancestors.
         Return None if anything is missing.
         """
@@ -448,9 +449,11 @@ class Replica:
         if not self.judging.stand_on(target.link, now_ms, self._step):
             return None
         self._became_final(self.ledger.apply_up_to(target), now_ms, voted=True)
-        return api.CaughtUp(target)
+        return engine_api.CaughtUp(target)
 
-    def _served_fairly(self, link: Link, certificate: Certificate, now_ms: int) -> api.Event | None:
+    def _served_fairly(
+        self, link: Link, certificate: Certificate, now_ms: int
+    ) -> engine_api.Event | None:
         """Apply a block that votes have finalized. Return a censorship event for the engine if the
         leader has skipped pending payments too often.
         """
@@ -467,14 +470,14 @@ class Replica:
         self.checkpoints.became_final(layers, self._step)
         self.judging.forget_below(keep_wants=self.catch_up.behind)
         if self.ledger.height % 64 == 0:
-            self._step.pairs.update(restoring.no_longer_pending(self.ledger))
+            self._step.pairs.update(recovery.no_longer_pending(self.ledger))
 
     # -- Queries -----------------------------------------------------------------------------------
 
     def _wakes_ms(self) -> int:
         """Return the next time at which a timer other than the engine's is due.
 
-        A timer that is omitted here fires late without any error. `tests/unit/core/test_waking.py`
+        A timer that is omitted here fires late without any error. `tests/unit/node/core/test_waking.py`
         checks for that.
         """
         waits = (

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from tallystick.consensus.stalls import Waiting
+from tallystick.consensus.stall_status import Waiting
 from tallystick.network.wire.ids import NodeId
 
 

@@ -3,7 +3,7 @@ secret in hex.
 
 After `seal`, the signer never signs again. The key needs no double-sign guard, because a checkpoint
 only restates the certified ledger and the core persists each statement before sending it.
-`node.core.sharing.checkpoints` decides what is signed.
+`node.core.sync.checkpoints` decides what is signed.
 """
 
 import os
@@ -11,10 +11,10 @@ import re
 import secrets
 from pathlib import Path
 
-from tallystick.network.durable import sync_folder
+from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire import bls
-from tallystick.network.wire.faults import InvariantError, OperationalError
-from tallystick.node.runtime.signers import FileVoteSigner, read_private_file
+from tallystick.network.wire.errors import InvariantError, OperationalError
+from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
 
 _HEADING = "tallystick checkpoint key 1"
 _FILE = re.compile(rf"{_HEADING}\r?\n([0-9a-f]{{64}})\s*")

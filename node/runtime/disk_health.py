@@ -3,7 +3,7 @@ writable.
 
 A slow disk does not stop a node, and a full disk stops it only at the next write. Both are reported
 early so that operators can find the cause. This module defines the thresholds. `node.api` reports
-problems and redirects work to other nodes, and `driver` halts when a write fails.
+problems and redirects work to other nodes, and `event_loop` halts when a write fails.
 """
 
 import os

@@ -6,7 +6,7 @@ writes instead of a longer queue. The double-sign guard file is synced shortly a
 safe because the durable batch contains the same record, and startup uses the newer of the two.
 
 Any error stops the writer. A failed fsync is never retried, because the kernel may drop the pages
-and report success on the next call. `driver` sends the messages that were waiting for each batch.
+and report success on the next call. `event_loop` sends the messages that were waiting for each batch.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Protocol
 
-from tallystick.network.wire.faults import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, present
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.runtime.disk_health import DiskHealth
 

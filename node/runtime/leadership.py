@@ -1,6 +1,6 @@
 """Validator-only operations: quorum reads and leadership transfer.
 
-This module sets their timeouts and limits concurrent reads. `core.sharing.quorum_reads` establishes
+This module sets their timeouts and limits concurrent reads. `core.sync.quorum_reads` establishes
 that a read is up to date, and `consensus` chooses the leader.
 """
 
@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 
 import structlog
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Ready
 from tallystick.node.core.events import ClientGone, Event, HandOver, ReadAtQuorum
-from tallystick.node.runtime.level_readiness import Readiness
+from tallystick.node.runtime.upgrade_readiness import Readiness
 
 READS_MAX = 8_192
 """Maximum concurrent quorum reads. The core serves all of them with one request to the other

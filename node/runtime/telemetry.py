@@ -24,10 +24,10 @@ from prometheus_client.registry import Collector
 
 from tallystick.node.core.effects import TraceEvent
 from tallystick.node.runtime.disk_writer import Written
-from tallystick.node.runtime.log_output import LogOutput
-from tallystick.node.runtime.process_metrics import ProcessMetrics
-from tallystick.node.runtime.redaction import plain
-from tallystick.node.runtime.verifiers import CheckCounters
+from tallystick.node.runtime.signature_workers import CheckCounters
+from tallystick.server.process.log_redaction import plain
+from tallystick.server.process.log_writer import LogOutput
+from tallystick.server.process.metrics import ProcessMetrics
 
 Reading = float | Mapping[str, float]
 """A metric value: one number, or one number per label value."""

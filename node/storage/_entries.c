@@ -1,6 +1,6 @@
 /* In-memory table rows: look up and replace entries in a bucket.
 
-   Optional accelerator (PEP 399) for `entries`; tests check that both give the same results.
+   Optional accelerator (PEP 399) for `paged_table`; tests check that both give the same results.
    Every payment looks up and changes two rows among up to a million accounts. */
 
 #define PY_SSIZE_T_CLEAN

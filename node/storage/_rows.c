@@ -1,6 +1,6 @@
 /* Per-row hot paths of the store: key hashing, row encryption and Bloom filter bits.
 
-   Optional accelerator (PEP 399) for `rows`; tests check that both give the same results.
+   Optional accelerator (PEP 399) for `row_crypto`; tests check that both give the same results.
    AES-GCM comes from OpenSSL. BLAKE2b is implemented here to hash four keys in parallel. */
 
 #define PY_SSIZE_T_CLEAN

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 
 IN_USE: Final = "in-use"
 """Name of the lock file, which contains the holder's process id."""
@@ -29,7 +29,7 @@ class FolderInUse(OperationalError):
 
 class FolderNotWritable(OperationalError):
     """Raised when the data folder is not writable, because of permissions or a disk error. Use
-    `readable_copy` for read-only access.
+    `temporary_copy` for read-only access.
     """
 
     def __init__(self, folder: Path, error: OSError) -> None:

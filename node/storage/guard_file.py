@@ -6,7 +6,7 @@ other, so a torn write never damages the last synced record. A slot is `magic 8 
 length u32 ‖ SHA-256 32 ‖ record`, and the hash covers the sequence, length and record. A file with
 no valid slot stops the node.
 
-`consensus.accountability.guard` defines the record, and the core checks it against the database.
+`consensus.accountability.double_sign_guard` defines the record, and the core checks it against the database.
 """
 
 import fcntl
@@ -15,8 +15,8 @@ from hashlib import sha256
 from pathlib import Path
 from struct import Struct
 
-from tallystick.network.durable import sync_folder
-from tallystick.network.wire.faults import OperationalError, invariant
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError, invariant
 
 SLOT_BYTES = 64 * 1024
 """Size of one slot. The double-sign guard stores a few statements of about 100 bytes for each

@@ -1,7 +1,7 @@
 """Loads a key-encryption key from its configured source: `file:PATH`, `env:NAME` or `pkcs11:…`.
 
-This module parses sources and validates key files. See `key_encryption` for key wrapping and
-`token_key` for PKCS#11 support.
+This module parses sources and validates key files. See `key_encryption_key` for key wrapping and
+`pkcs11` for PKCS#11 support.
 """
 
 import os
@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.durable import write_output
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.storage.key_encryption import KEY_BYTES, KeyEncryption, KeyInMemory
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption, KeyInMemory
 
 ANEW: Final = (
     "give an observer an empty data folder, or replace a validator using its spare id; the "
@@ -47,7 +47,7 @@ def open_key(source: str, folder: Path) -> KeyEncryption:
                 )
             return KeyInMemory(_parsed(text, f"the environment variable {rest}"), source)
         case "pkcs11":
-            from tallystick.node.storage.token_key import open_token_key
+            from tallystick.node.storage.pkcs11 import open_token_key
 
             return open_token_key(source, folder)
     raise OperationalError(

@@ -8,7 +8,7 @@ old key-encryption key plus an old file cannot decrypt a newer file.
 
 The folder holds two copies, replaced atomically one after the other, so a crash leaves at least one
 intact. Either copy is sufficient, because a data key is used only after it is durable in both.
-`sealing` and `sealed_store` encrypt the rows.
+`row_encryption` and `encrypted_store` encrypt the rows.
 """
 
 import os
@@ -21,9 +21,9 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tallystick.network.durable import sync_folder
-from tallystick.network.wire.faults import OperationalError, invariant
-from tallystick.node.storage.key_encryption import KEY_BYTES, KeyEncryption
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption
 from tallystick.node.storage.key_sources import ANEW
 
 FILES: Final = ("keyring", "keyring.copy")

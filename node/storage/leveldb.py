@@ -9,7 +9,7 @@ In tests, `paranoid_checks` missed a flipped byte in a table, whereas `verify_ch
 `paranoid_checks` is enabled for another reason: without it, LevelDB opens a log that is corrupt in
 the middle and silently discards the rest.
 
-See `node.runtime.disk_writer` for the writer thread and `log_tail` for recovery after a power
+See `node.runtime.disk_writer` for the writer thread and `wal_repair` for recovery after a power
 failure.
 """
 
@@ -21,13 +21,13 @@ from pathlib import Path
 
 import plyvel
 
-from tallystick.network.durable import sync_folder
-from tallystick.network.wire.faults import OperationalError
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.storage.bloom_filter import NameFilter
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.node.storage.log_tail import drop_torn_write
-from tallystick.node.storage.name_filter import NameFilter
-from tallystick.node.storage.overlay import Overlay, Pairs, flattened, merged
-from tallystick.node.storage.row_files import RowFiles
+from tallystick.node.storage.page_files import RowFiles
+from tallystick.node.storage.wal_repair import drop_torn_write
+from tallystick.node.storage.write_overlay import Overlay, Pairs, flattened, merged
 
 WRITE_BUFFER_BYTES = 48 * 1024 * 1024
 """Size of the memtable, about 50,000 payments. Over two million payments, LevelDB costs 10% less

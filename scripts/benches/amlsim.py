@@ -17,13 +17,13 @@ from typing import Any, Final
 from rich.table import Table
 
 from benches.amlsim_file import once_a_pair, payments_in, with_shuffled_amounts
-from benches.showing import show
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.fraud.examples import Example
-from tallystick.node.fraud.features import UNKNOWN, Features
-from tallystick.node.fraud.judging import Rank, alerts_among, by_amount, by_rules, marks_of
-from tallystick.node.fraud.payments import Labelled
-from tallystick.node.fraud.views import VIEWS, View, examples_seen
+from benches.runner import show
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.evaluation import Rank, alerts_among, by_amount, by_rules, marks_of
+from tallystick.services.fraud.evaluation_views import VIEWS, View, examples_seen
+from tallystick.services.fraud.features import UNKNOWN, Features
+from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.training_examples import Example
 
 LEARN_PERCENT: Final = 60
 """The earliest share of all payments, which is used for training."""
@@ -70,8 +70,8 @@ def by_known_payee(rows: Sequence[Features]) -> list[int]:
 
 def trained_on(examples: Sequence[Example]) -> Rank:
     """Train a model as `tallystick fraud train` does, and return its ranking function."""
-    from tallystick.node.fraud.models.trained import TrainedTrees  # slow to import
-    from tallystick.node.fraud.models.training import train
+    from tallystick.services.fraud.models.boosted_trees import TrainedTrees  # slow to import
+    from tallystick.services.fraud.models.training import train
 
     trained = train(examples)
     return TrainedTrees(trained.text, trained.scale, b"").scores
@@ -131,7 +131,7 @@ def rows_of(
 
 
 def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
-    from tallystick.node.fraud.making import Size, practised
+    from tallystick.services.fraud.model_builder import Size, practised
 
     try:
         payments, marked = payments_in(options.file)

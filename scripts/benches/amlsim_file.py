@@ -18,10 +18,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.fraud.payments import Labelled, Seen, Went
-from tallystick.node.fraud.practice.days import BEGIN_MS
-from tallystick.node.fraud.practice.town import DAY_MS, account_of
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.payment_record import Labelled, Seen, Went
+from tallystick.services.fraud.synthetic.dataset import BEGIN_MS
+from tallystick.services.fraud.synthetic.population import DAY_MS, account_of
 
 STEP_MS: Final = DAY_MS
 LIMIT_MINOR: Final = 1_000_00

@@ -21,10 +21,10 @@ from rich.table import Table
 
 from benches.busy_books import busy
 from benches.load import percentile
-from benches.measuring import RATE_MAX, Loader, Sustained, machine, sustained
-from benches.showing import show
+from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
+from benches.runner import show
 from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, Trouble, tallystick
-from tallystick.node.books.rebuilding import LEFT_S
+from tallystick.services.books.rebuild import LEFT_S
 
 ORDER = (False, True, True, False) * 2
 """Whether the books service runs in each interval."""

@@ -1,7 +1,7 @@
 """Measures the books service's response times for an account with millions of payments: its first
 page, a monthly statement, and a search with no results.
 
-The rows are inserted directly into a SQLite file, as `node.books.writing` would write them. This
+The rows are inserted directly into a SQLite file, as `services.books.projection` would write them. This
 takes a minute or two for five million payments. Every payment involves the busy account, half
 incoming and half outgoing, over sixty days. The queries run in a separate process, so that their
 memory use can be measured.
@@ -24,14 +24,14 @@ from zoneinfo import ZoneInfo
 from benches.load import percentile
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.node.books.asking import Wanted, history, period_of, statement
-from tallystick.node.books.database import SqliteDatabase
-from tallystick.node.books.kept.migrating import migrate
-from tallystick.node.books.places import INDEX_BITS
-from tallystick.node.books.seeing import Viewer
-from tallystick.node.books.snapshot import Books
-from tallystick.node.books.tables import STRETCH
-from tallystick.node.books.writing.generations import begin_books
+from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.database import SqliteDatabase
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.queries import Wanted, history, period_of, statement
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.tables import STRETCH
+from tallystick.services.books.visibility import Viewer
 from vectors.examples import example_genesis
 
 PER_BLOCK: Final = 500

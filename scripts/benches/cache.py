@@ -24,13 +24,13 @@ from typing import Any, Final
 from rich.table import Table
 
 from benches.busy_books import BUSY_NUMBER, CUSTOMERS, SPARE_MINOR, begin, busy_account, fill
-from benches.measuring import Helper, machine
-from benches.showing import show
+from benches.measurement import Helper, machine
+from benches.runner import show
 from localnet.network import BOOKS, LocalNetwork, Running, Trouble, free_ports, tail, tallystick
-from servers.keeping import Kept, kept_folder
 from servers.redis_server import server_in
-from tallystick.node.books.places import INDEX_BITS
-from tallystick.wallet.network_file import NetworkFile
+from servers.server_folder import Kept, kept_folder
+from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.wallet.transport.network_file import NetworkFile
 
 SERVERS: Final = {
     "plain": "without indexes",
@@ -233,7 +233,7 @@ def crowded(network: LocalNetwork, port: int, seconds: float) -> dict[str, float
     """
     paths = [f"/v1/accounts/{each}/history" for each in accounts(network, 3)]
     flood = [f"/v1/accounts/{each}/history" for each in accounts(network, 2)]
-    helpers = [Helper("benches.readers", network.folder, str(port)) for _ in range(2)]
+    helpers = [Helper("benches.http_load", network.folder, str(port)) for _ in range(2)]
     usual, greedy = helpers
     try:
         common = {"connections": CONNECTIONS, "seconds": seconds}
@@ -283,7 +283,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
             **indexed,
         )
         for number, name in enumerate(SERVERS):
-            readers[name] = Helper("benches.readers", network.folder, str(port + number))
+            readers[name] = Helper("benches.http_load", network.folder, str(port + number))
         with ledger.growing():
             answers = take_turns(network, readers, options)
             shares = crowded(network, port + 4, 2 * options.seconds)

@@ -21,7 +21,7 @@ import plyvel
 from rich.console import Console
 from rich.table import Table
 
-from benches.measuring import Loader, machine
+from benches.measurement import Loader, machine
 from localnet.network import BOOKS, LocalNetwork, Trouble
 
 DAY_S: Final = 86_400

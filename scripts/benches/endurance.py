@@ -19,7 +19,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measuring import IN_FLIGHT, Loader, machine
+from benches.measurement import IN_FLIGHT, Loader, machine
 from localnet.network import LocalNetwork
 
 VALIDITY_S, WINDOW_S = 20, 5

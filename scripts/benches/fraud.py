@@ -24,11 +24,11 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measuring import IN_FLIGHT, RATE_MAX, Helper, machine
-from benches.showing import show
+from benches.measurement import IN_FLIGHT, RATE_MAX, Helper, machine
+from benches.runner import show
 from localnet.bulk_client import limits
+from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
 from localnet.network import BOOKS, LocalNetwork
-from localnet.scored import FRAUD, GOVERNOR, ScoredNetwork, by
 
 RATE = 500
 """The payments per second at which scoring latency is measured."""

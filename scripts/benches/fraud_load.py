@@ -11,8 +11,8 @@ import msgspec
 import uvloop
 
 from benches.load import Load, percentile, serve, take
-from tallystick.node.api.scores import PATH, Question
-from tallystick.node.runtime.supervisor import tune_collector
+from tallystick.node.api.fraud_client import PATH, Question
+from tallystick.server.process.supervisor import tune_collector
 
 BATCH = 100
 """Payments per request. Large batches produce few blocks, which leaves CPU time free."""

@@ -19,9 +19,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from localnet.backdated_network import copy_ledger, guarded
 from localnet.bulk_client import limits
 from localnet.network import LocalNetwork
-from localnet.past import copy_ledger, guarded
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.state import (
     ASSET,
@@ -31,26 +31,26 @@ from tallystick.contracts.state import (
     own,
     participant_key,
 )
-from tallystick.network.proofs.certificates import Certificate, CertVote
 from tallystick.network.proofs.merkle import Tree
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, Result, link_of
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import account_id, genesis_from_json
 from tallystick.network.wire.ids import AccountId, Epoch, Height, ParticipantId, View
-from tallystick.network.wire.signing import Phase, vote_message
+from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, decode_row, leaves_of
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.loading import leaves_in
+from tallystick.node.core.ledger.state_loader import leaves_in
 from tallystick.node.core.ports import Pairs
-from tallystick.node.runtime.signers import FileVoteSigner
+from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.key_sources import open_keys
-from tallystick.node.storage.memory import MemoryStore
-from tallystick.node.storage.opening import NodeStore, open_store
-from tallystick.wallet.signers import LocalSigner
+from tallystick.node.storage.memory_store import MemoryStore
+from tallystick.node.storage.store_factory import NodeStore, open_store
+from tallystick.wallet.keys.signers import LocalSigner
 
 KEYS: Final = 50
 ASSET_CODE: Final = "USD"

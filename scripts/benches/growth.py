@@ -22,7 +22,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benches.grown_ledger import grow
-from benches.measuring import RATE_MAX, Loader, Sustained, machine, sustained
+from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
 from localnet.network import LocalNetwork
 
 ACCOUNTS: Final = (10_000, 100_000, 1_000_000)

@@ -14,8 +14,8 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measuring import machine
-from benches.showing import show
+from benches.measurement import machine
+from benches.runner import show
 from localnet.network import LocalNetwork
 from tallystick import LocalSigner, Settled, Wallet
 

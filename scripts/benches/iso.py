@@ -28,9 +28,9 @@ from rich.console import Console
 from rich.table import Table
 
 from benches.iso20022 import orders
-from benches.measuring import machine
-from benches.showing import show
-from localnet.hub import LocalHub, own_account, wallet_of
+from benches.measurement import machine
+from benches.runner import show
+from localnet.gateway import LocalHub, own_account, wallet_of
 from localnet.network import TICKS_PER_S, LocalNetwork, Trouble
 
 TIMEOUT_S = 900.0

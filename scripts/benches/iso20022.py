@@ -15,8 +15,8 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measuring import machine
-from benches.showing import show
+from benches.measurement import machine
+from benches.runner import show
 
 READERS = {
     "check": "from tallystick.network.iso20022.messages import read\n"

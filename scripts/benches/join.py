@@ -1,7 +1,7 @@
 """Measure the load on existing validators while a new node downloads a snapshot.
 
 A simulated node downloads the snapshot as fast as it is allowed and discards it
-(`benches.newcomer`), since a real one would process it on its own machine. First, throughput under
+(`benches.snapshot_client`), since a real one would process it on its own machine. First, throughput under
 full load is measured with and without the download. Then the download runs on an idle network,
 which isolates the CPU cost of serving it from other work on this machine.
 """
@@ -19,7 +19,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measuring import RATE_MAX, Helper, Loader, Sustained, machine, sustained
+from benches.measurement import RATE_MAX, Helper, Loader, Sustained, machine, sustained
 from localnet.network import OBSERVER, LocalNetwork, Trouble
 
 ORDER = (False, True, True, False) * 2
@@ -38,7 +38,7 @@ def say(text: str) -> None:
 @contextmanager
 def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[Helper]:
     """Run a process that downloads the snapshot repeatedly during the `with` block."""
-    helper = Helper("benches.newcomer", network.folder_of(OBSERVER) / "node.toml", *wanted)
+    helper = Helper("benches.snapshot_client", network.folder_of(OBSERVER) / "node.toml", *wanted)
     try:
         yield helper
     finally:

@@ -19,8 +19,8 @@ import uvloop
 from benches.load import percentile
 from localnet.network import LocalNetwork, trusting
 from tallystick.network.ethereum.erc20 import Assets, Function, padded
-from tallystick.wallet.core.build import Terms
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.transport.network_file import NetworkFile
 
 READ = ("eth_chainId", "eth_call", "eth_chainId")
 """The requests that one `balanceOf(…).call()` sends."""

@@ -34,9 +34,9 @@ from localnet.bulk_client import (
 )
 from localnet.network import LocalNetwork, Trouble
 from tallystick.network.proofs.receipts import BUNDLE, receipt_of
-from tallystick.network.proofs.verify import Verifier
+from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 SENDERS_PER_BANK = 50
 CONNECTIONS = 256

@@ -15,12 +15,12 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measuring import machine
-from benches.showing import show
+from benches.measurement import machine
+from benches.runner import show
 from localnet.network import LocalNetwork, Trouble
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 WARMING = 10
 """The number of warm-up payments of each kind."""

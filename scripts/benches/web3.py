@@ -12,8 +12,8 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measuring import Helper, Loader, machine
-from benches.showing import show
+from benches.measurement import Helper, Loader, machine
+from benches.runner import show
 from localnet.network import BOOKS, LocalNetwork, Running, Trouble, free_ports, tail, tallystick
 
 RATE = 500

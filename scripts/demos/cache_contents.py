@@ -9,10 +9,10 @@ Example:
 
 import msgspec
 
-from tallystick.node.api.redis_address import RedisAddress
-from tallystick.node.books.asking.recalling_sums import BALANCES
-from tallystick.node.books.caching.sealing import PREFIX, Seal
-from tallystick.node.books.views import Balance
+from tallystick.server.ratelimit.redis_address import RedisAddress
+from tallystick.services.books.cache.encryption import PREFIX, Seal
+from tallystick.services.books.queries.totals_cache import BALANCES
+from tallystick.services.books.view_models import Balance
 
 ANSWER_S = 30.0
 """Redis timeout. It is generous because, unlike the books service, this reader has no fallback."""

@@ -5,7 +5,7 @@ The final balances do not depend on the order in which the network settles the p
 payment is either rejected in every order, or is one of several identical payments between the same
 two accounts, so it does not matter which of them fails.
 
-`demos/teller.py` turns the rows into transactions, and `demos/books.py` computes the expected
+`demos/bank_clients.py` turns the rows into transactions, and `demos/expected_balances.py` computes the expected
 result.
 """
 

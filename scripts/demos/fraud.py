@@ -1,9 +1,9 @@
 """The `fraud` demo: a model is trained and approved, detects a money mule ring, explains its
 scores, and is rolled back when the payments drift.
 
-The ledger starts with four weeks of ordinary payments from a simulated town (`localnet.past`). The
+The ledger starts with four weeks of ordinary payments from a simulated town (`localnet.backdated_network`). The
 ring follows a pattern that is not in the training data and was written without knowledge of the
-model's features. In the demo it runs in seconds instead of a day. docs/fraud-figures.md reports how
+model's features. In the demo it runs in seconds instead of a day. docs/reference/fraud-model-evaluation.md reports how
 often such rings are detected.
 """
 
@@ -19,16 +19,23 @@ from secrets import token_bytes
 from typing import Any
 
 from demos.browser import Browser, texts
+from demos.display import Stage
 from demos.network import Setting, Terminal, money, perform
-from demos.stage import Stage
+from localnet.backdated_network import (
+    ASSET,
+    PERSON,
+    Customer,
+    found_days_ago,
+    live_through,
+    transfer,
+)
 from localnet.bulk_client import NodeClient, Press, settle
+from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble
-from localnet.past import ASSET, PERSON, Customer, found_days_ago, live_through, transfer
-from localnet.scored import FRAUD, GOVERNOR, ScoredNetwork, by
 from tallystick.network.proofs.receipts import Outcome, Status
-from tallystick.node.fraud.practice.ordinary import ordinary
-from tallystick.node.fraud.practice.town import DAY_MS, MINUTE_MS, Move, built
-from tallystick.node.fraud.practice.unseen import UNSEEN
+from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
+from tallystick.services.fraud.synthetic.normal_activity import ordinary
+from tallystick.services.fraud.synthetic.population import DAY_MS, MINUTE_MS, Move, built
 
 SEED = 2_000_000
 """A seed that is used neither for training nor for evaluation."""

@@ -23,17 +23,17 @@ from typing import Any, Final
 
 from lxml import etree
 
+from demos.display import Stage
+from demos.iso_cross_check import Reader
 from demos.iso_day import BICS, Day, Ordered
-from demos.iso_reading import Reader
 from demos.network import Setting, money, perform
-from demos.stage import Stage
+from localnet.bank_services import BOOKS, HUB, Office, exchange_cards, found_offices
 from localnet.network import OBSERVER, LocalNetwork, Trouble
-from localnet.offices import BOOKS, HUB, Office, exchange_cards, found_offices
-from tallystick.node.books.config import load_config
-from tallystick.node.iso.records import unsealed
-from tallystick.node.people.vault import open_vault
+from tallystick.services.books.config import load_config
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 PAYMENTS: Final = 40
 """Payments per bank, submitted in two files."""

@@ -2,7 +2,7 @@
 same on every run; only the date changes.
 
 Names and addresses are fictitious, and every IBAN has valid check digits. The services that process
-the messages are in `localnet.offices`.
+the messages are in `localnet.bank_services`.
 """
 
 import random

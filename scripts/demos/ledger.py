@@ -16,16 +16,16 @@ from typing import Any
 
 import msgspec
 
-import demos.books
 import demos.day
-from demos.line import dying_line
+import demos.expected_balances
+from demos.bank_clients import Day, Tellers
+from demos.display import Stage
+from demos.dropped_connection import dying_line
 from demos.network import Setting, Terminal, perform
+from demos.plaintext_search import readable, unseal
 from demos.settlement import DAY, PAYMENTS_PER_S
-from demos.stage import Stage
-from demos.teller import Day, Tellers
-from demos.thief import readable, unseal
 from localnet.network import OBSERVER, LocalNetwork
-from tallystick.network.proofs.document import absence_from_bytes
+from tallystick.network.proofs.json_format import absence_from_bytes
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 
@@ -84,7 +84,7 @@ def lose_a_payment(terminal: Terminal, network: LocalNetwork) -> list[str]:
 
 
 async def settle_a_morning(stage: Stage, network: LocalNetwork) -> Day:
-    rows = list(demos.books.read(DAY))
+    rows = list(demos.expected_balances.read(DAY))
     issues = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK][:PAYMENTS]
     names = sorted({row.payer for row in payments} | {row.receiver for row in issues + payments})

@@ -2,7 +2,7 @@
 stopping it unless `--keep` is given.
 
 `perform` passes a stage and a running network to a demo's scenario, which returns whether all
-checks passed and a summary for `--json`. Output formatting is in `demos.stage`, and process
+checks passed and a summary for `--json`. Output formatting is in `demos.display`, and process
 management is in `localnet.network`.
 """
 
@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from demos.stage import Stage
+from demos.display import Stage
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble, stop_left_over, tallystick
-from tallystick.contracts.levels import NEWEST
+from tallystick.contracts.protocol_levels import NEWEST
 
 WHAT = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
 

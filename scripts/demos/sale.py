@@ -2,8 +2,8 @@
 once.
 """
 
+from demos.display import Stage
 from demos.network import Terminal
-from demos.stage import Stage
 from localnet.network import LocalNetwork
 
 PRICE = ("12.50", "USD")

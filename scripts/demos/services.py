@@ -18,15 +18,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from demos.back_end import BANK, SERVICES, BackEnd
+from demos.backend import BANK, SERVICES, BackEnd
+from demos.display import Stage
 from demos.network import Setting, Terminal, money, perform
-from demos.stage import Stage
 from demos.totals import in_kafka, in_ledger, in_postgres, in_redis
 from localnet.load import Load
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble, wait_until
-from servers.keeping import kept_folder
-from servers.keycloak_people import sign_in
+from servers.keycloak_login import sign_in
 from servers.keycloak_realms import SignOn
+from servers.server_folder import kept_folder
 
 HEADLINE = "a bank's back end survives the crash of each service"
 AMOUNT = "12.50"

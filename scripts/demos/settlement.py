@@ -2,7 +2,7 @@
 every outcome.
 
 It has six chapters: create a network, issue money, settle the payments, reconcile them with an
-independent calculation (`demos.books`), verify receipts offline, and pay a shop. Nothing is mocked.
+independent calculation (`demos.expected_balances`), verify receipts offline, and pay a shop. Nothing is mocked.
 The processes, signatures, SIGKILL and files are real, and the summary is computed from verified
 receipts and certified state.
 """
@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import demos.books
 import demos.day
+import demos.expected_balances
 import demos.sale
-from demos.books import Books, Row
+from demos.bank_clients import Day, Tellers
+from demos.display import Stage
+from demos.expected_balances import Books, Row
 from demos.network import Setting, Terminal, money, perform
-from demos.stage import Stage
-from demos.teller import Day, Tellers
 from localnet.network import OBSERVER, LocalNetwork
 
 DAY = Path(__file__).with_name("day.csv")
@@ -52,11 +52,11 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
 async def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
-    rows = list(demos.books.read(DAY))
+    rows = list(demos.expected_balances.read(DAY))
     morning = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK]
     async with Tellers(network) as tellers:
-        books = demos.books.add_up(rows, *tellers.limits)
+        books = demos.expected_balances.add_up(rows, *tellers.limits)
         await issue(stage, tellers, morning, payments)
         day, night = await settle_day(stage, network, tellers, payments)
         held, result = await close_books(stage, network, tellers, day, night, books)

@@ -9,15 +9,15 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 
-from demos.back_end import BackEnd
+from demos.backend import BackEnd
 from demos.cache_contents import balances_in
 from localnet.bulk_client import NodeClient
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
 from servers.patroni import Trio
-from tallystick.node.api.redis_address import redis_address
-from tallystick.node.books.caching.opening import seal_of
-from tallystick.node.books.config import load_config
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.server.ratelimit.redis_address import redis_address
+from tallystick.services.books.cache.factory import seal_of
+from tallystick.services.books.config import load_config
+from tallystick.wallet.transport.network_file import NetworkFile
 
 ASSET = "USD"
 COMES_S = 60.0

@@ -15,8 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from demos.display import Stage
 from demos.network import Setting, Terminal, perform
-from demos.stage import Stage
 from localnet.load import Load
 from localnet.network import OBSERVER, LocalNetwork
 from localnet.releases import EARLIER_VERSION, TODAY, MixedNetwork, earlier_release

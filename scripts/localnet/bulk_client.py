@@ -32,8 +32,8 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.core.approvals import signed_by
-from tallystick.wallet.signers import LocalSigner
-from tallystick.wallet.tls import Credentials, pinned_context
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 FINAL, REFUSED = 3, 0
 VALID_FOR_MS = 3_600_000

@@ -1,7 +1,7 @@
 """Generates a continuous payment load in a background thread while a test or demo disrupts the
 network.
 
-Results are judged only by what the clients saw (`localnet.town`). Every accepted payment must
+Results are judged only by what the clients saw (`localnet.payers`). Every accepted payment must
 settle, and the time between two settled payments is the outage that customers would notice.
 """
 
@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from localnet.network import LocalNetwork
-from localnet.town import Town
+from localnet.payers import Town
 
 T = TypeVar("T")
 

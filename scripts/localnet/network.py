@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from tallystick.contracts.levels import NEWEST
+from tallystick.contracts.protocol_levels import NEWEST
 
 OBSERVER = "regulator"
 BOOKS = "books"

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import Trouble, tallystick, wait_until
-from servers.keeping import Kept, install
-from tallystick.node.cli.edge.control import Control
+from servers.server_folder import Kept, install
+from tallystick.cli.edge.haproxy_socket import Control
 
 PORT = 7443
 """The default port for the nodes. The books service uses the next port."""

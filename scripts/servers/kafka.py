@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from localnet.network import Trouble, wait_until
-from servers.keeping import Kept, as_user, kept_folder, make_user
 from servers.maven import packages
+from servers.server_folder import Kept, as_user, kept_folder, make_user
 from tallystick.network.transport.tls import make_identity
 
 if TYPE_CHECKING:

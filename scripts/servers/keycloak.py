@@ -23,8 +23,8 @@ from urllib.parse import quote, urlencode
 
 from localnet.network import Trouble, wait_until
 from servers.certificates import Authority
-from servers.keeping import Kept, as_user, kept_folder, make_user
 from servers.maven import packages
+from servers.server_folder import Kept, as_user, kept_folder, make_user
 
 PORT: Final = 8543
 VERSION: Final = "26.7.3"

@@ -22,11 +22,11 @@ from urllib.parse import quote
 
 from localnet.network import Trouble
 from servers import certificates, nginx
-from servers.keeping import Kept
 from servers.keycloak import Server, start_server
-from tallystick.network.durable import write_output
+from servers.server_folder import Kept
+from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.genesis import ParticipantEntry, chain_of, genesis_hash
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.wallet.transport.network_file import NetworkFile
 
 REALM: Final = Path(__file__).with_name("keycloak-realm.json")
 FOLDER: Final = "sign-on"

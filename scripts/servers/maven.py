@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from localnet.network import Trouble
-from servers.keeping import install
+from servers.server_folder import install
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
 """The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""

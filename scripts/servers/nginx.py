@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import Trouble, is_free, tallystick, wait_until
-from servers.keeping import Kept, as_user, install
+from servers.server_folder import Kept, as_user, install
 from tallystick.network.transport.tls import make_identity
 
 PORT = 7450

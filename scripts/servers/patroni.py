@@ -22,9 +22,9 @@ from typing import Final
 
 from localnet.network import Trouble, wait_until
 from servers import postgres
-from servers.keeping import Kept, install
 from servers.patroni_settings import SPACE, Place, Secrets, settings_of
 from servers.postgres import USER, Cluster
+from servers.server_folder import Kept, install
 
 MACHINES: Final = ("machine1", "machine2", "machine3")
 PORT: Final = 7720

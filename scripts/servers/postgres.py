@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import Trouble, wait_until
-from servers.keeping import Kept, as_user, install
+from servers.server_folder import Kept, as_user, install
 
 PORT = 7695
 """The default port of the primary. The replica uses the next port."""

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from localnet.network import Trouble, wait_until
-from servers.keeping import Kept, install
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.alarms.writing import Wishes, token_beside, write_alarms
+from servers.server_folder import Kept, install
+from tallystick.cli.alerts.config_folder import Wishes, token_beside, write_alarms
+from tallystick.network.wire.errors import OperationalError
 
 PORT: Final = 9090
 """The default port of Prometheus. Alertmanager uses the next port."""

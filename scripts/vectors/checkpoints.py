@@ -8,7 +8,6 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from tallystick.network.proofs.certificates import CertVote
 from tallystick.network.proofs.checkpoints import (
     FORMAT,
     Checkpoint,
@@ -21,18 +20,19 @@ from tallystick.network.proofs.checkpoints import (
     origin_of,
     verify_checkpoint,
 )
-from tallystick.network.proofs.members import MemberSet
+from tallystick.network.proofs.log_tiles import tiles_of
 from tallystick.network.proofs.merkle import Log, leaf_hash
-from tallystick.network.proofs.notes import (
+from tallystick.network.proofs.quorum_certificates import CertVote
+from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
     Note,
     NoteKey,
     cosignature_line,
     cosignature_message,
 )
-from tallystick.network.proofs.tiles import tiles_of
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bls
-from tallystick.network.wire.faults import invariant, present
+from tallystick.network.wire.errors import invariant, present
 from tallystick.network.wire.ids import NodeId
 from vectors.examples import LANE, Network, checkpoint_key, vote_key
 from vectors.receipts import Maker, closing
@@ -80,7 +80,7 @@ def of_epoch_1(network: Network, statement: Statement) -> CheckpointDocument:
 
 
 def checkpoint_vectors(network: Network) -> dict[str, Any]:
-    """Return the checkpoint vectors for section 10 of docs/formats.md."""
+    """Return the checkpoint vectors for section 10 of docs/reference/wire-formats.md."""
     links = example_links()
     log = Log(map(leaf_hash, links))
     statement = Statement(0, SIZE - 1, links[-1], log.root())

@@ -12,9 +12,9 @@ from coincurve import PrivateKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from tallystick.network.proofs.certificates import Certificate, CertVote
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import Finding, Outcome
-from tallystick.network.wire import bls, eip712, signing
+from tallystick.network.wire import bls, eip712, vote_signing
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import (
     AssetEntry,
@@ -37,7 +37,6 @@ from tallystick.network.wire.ids import (
     View,
 )
 from tallystick.network.wire.membership import CheckpointKey, EpochMembers, MemberEntry, SpareEntry
-from tallystick.network.wire.signing import Phase, ready_message
 from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
     ActivateSpare,
@@ -65,6 +64,7 @@ from tallystick.network.wire.transactions import (
     Witness,
 )
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_of
+from tallystick.network.wire.vote_signing import Phase, ready_message
 
 CREATED_MS = 1_700_000_000_000
 LANE, EPOCH, VIEW, HEIGHT = 0, Epoch(0), View(0), Height(1)
@@ -365,7 +365,7 @@ def commit_certificate(
 ) -> Certificate:
     """Return a quorum certificate with the COMMIT votes of `signers` in the header's epoch."""
     height, parent, epoch = Height(header.height), Link(header.parent_link), Epoch(header.epoch)
-    message = signing.vote_message(
+    message = vote_signing.vote_message(
         network.chain, LANE, epoch, VIEW, height, Phase.COMMIT, link, parent
     )
     votes = tuple(

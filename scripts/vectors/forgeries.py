@@ -13,14 +13,14 @@ from typing import Any
 from coincurve import PrivateKey
 from msgspec.structs import replace
 
-from tallystick.network.proofs.certificates import CertVote
+from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipts import Anchor, Finding, Receipt
-from tallystick.network.wire import signing
+from tallystick.network.wire import vote_signing
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.membership import EpochMembers, members_digest
-from tallystick.network.wire.signing import Phase
 from tallystick.network.wire.transactions import ChangeMembers, Witness
+from tallystick.network.wire.vote_signing import Phase
 from vectors.examples import (
     CREATED_MS,
     LANE,
@@ -167,7 +167,7 @@ def with_torsion(make: Maker, receipt: Receipt) -> CertVote:
     holds but [s]B = R + [k]A does not.
     """
     certificate, key = receipt.block.certificate, vote_key(0x10)
-    message = signing.vote_message(
+    message = vote_signing.vote_message(
         make.network.chain,
         LANE,
         certificate.epoch,

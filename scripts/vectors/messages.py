@@ -9,9 +9,9 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
-from tallystick.network.iso20022.shared import message_root
-from tallystick.node.iso.passing.card import Card, card_digest, card_to_bytes
-from tallystick.node.iso.passing.envelope import bound_to, said_of
+from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.services.iso.interbank.envelope import bound_to, said_of
+from tallystick.services.iso.interbank.gateway_descriptor import Card, card_digest, card_to_bytes
 from vectors.examples import CREATED_MS, Network, vote_key, witness_of
 
 BANK_A_SECRETS = (2, 9)

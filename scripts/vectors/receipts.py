@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.certificates import Certificate, CertVote
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import (
     OUTCOME,
     Anchor,
@@ -22,14 +22,14 @@ from tallystick.network.proofs.receipts import (
     Receipt,
 )
 from tallystick.network.proofs.state_proof import EMPTY_ROOT
-from tallystick.network.wire import signing
+from tallystick.network.wire import vote_signing
 from tallystick.network.wire.blocks import Header, Result, genesis_link, link_of
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.membership import members_digest
-from tallystick.network.wire.signing import Phase
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_of
+from tallystick.network.wire.vote_signing import Phase
 from vectors.examples import (
     CREATED_MS,
     LANE,
@@ -157,7 +157,7 @@ class Maker:
             phase, Epoch(header.epoch), View(view), Height(header.height), link, parent, ()
         )
         bare = replace(bare, **changes)
-        message = signing.vote_message(
+        message = vote_signing.vote_message(
             self.network.chain,
             LANE,
             bare.epoch,

@@ -6,10 +6,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.naming import refund_name
-from tallystick.wallet.core.badge import Badge, badge_digest
+from tallystick.network.proofs.payment_refs import refund_name
+from tallystick.wallet.core.payee_credential import Badge, badge_digest
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.core.refunds import refund_id, refund_label
+from tallystick.wallet.core.refund_ids import refund_id, refund_label
 from vectors.examples import CREATED_MS, Network, witness_of
 
 BANK_A_SECRETS = (2, 9)

@@ -13,11 +13,10 @@ from msgspec.structs import astuple, replace
 
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import OUTCOME, BlockProof, Receipt
-from tallystick.network.proofs.records import ProvenRecord
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import EMPTY_ROOT, blind_of
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
-from tallystick.network.proofs.statement import HOUR_MS, check_statement
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.statement_file import (
     CONTENTS,
     STATEMENT,
@@ -27,9 +26,10 @@ from tallystick.network.proofs.statement_file import (
     statement_of,
     statement_to_bytes,
 )
-from tallystick.network.proofs.verify import ACCOUNT_KEY, Verifier
+from tallystick.network.proofs.statement_verifier import HOUR_MS, check_statement
+from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
 from tallystick.network.wire.blocks import Header, Result, genesis_link, link_of
-from tallystick.network.wire.faults import broken, invariant
+from tallystick.network.wire.errors import broken, invariant
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode
 from vectors.examples import (

@@ -1,9 +1,9 @@
 """Books with two customers, for the tests of erasure, separation and backup."""
 
-from tallystick.node.books.kept import notes, references
-from tallystick.node.books.seeing import Viewer
-from tallystick.node.books.telling import webhooks
-from tallystick.node.people.marks import account_mark, iban_mark, name_mark
+from tallystick.services.books.store import notes, payment_references
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.personal_data.identifiers import account_mark, iban_mark, name_mark
 from tests.books.ledgers import ALDER, Town, filled_books
 
 BANK = Viewer("token:alder", participant=ALDER)
@@ -29,9 +29,9 @@ async def two_customers(database, vault):
         ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),
         ((max_.account, b"\3" * 32), "Gebühr Max"),
     ]
-    await database.keep(references.note, vault, named, town.now_ms)
+    await database.keep(payment_references.note, vault, named, town.now_ms)
     await database.keep(notes.write, vault, BANK, erika.account, None, "Erika rief an", 5)
     await database.keep(notes.write, vault, BANK, max_.account, None, "Max rief an", 6)
     app = Viewer("token:erika@example", accounts=frozenset({erika.account}))
-    await database.keep(webhooks.add, vault, app, "https://hooks.example/", None, 0, 7)
+    await database.keep(subscriptions.add, vault, app, "https://hooks.example/", None, 0, 7)
     return books, erika, max_

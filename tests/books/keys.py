@@ -4,10 +4,10 @@ from pathlib import Path
 
 from sqlalchemy import insert, text
 
-from tallystick.node.people import persons
-from tallystick.node.people.key_upgrade import ALL_TABLES
-from tallystick.node.people.keys import open_keys
-from tallystick.node.people.vault import Vault
+from tallystick.services.personal_data import person_keys
+from tallystick.services.personal_data.key_database import open_keys
+from tallystick.services.personal_data.key_upgrade import ALL_TABLES
+from tallystick.services.personal_data.vault import Vault
 
 
 def new_vault(folder: Path) -> Vault:
@@ -46,5 +46,5 @@ def write_format_1(keys, secret: bytes, people, marks, names=(), holds=()) -> No
 def share_one_key(vault: Vault, *marks: str) -> None:
     """Give these marks a single id and key, as format 1 did for the marks of one person."""
     first, cipher = vault.person(marks[0]), vault.mark_cipher
-    rows = [persons.mark_row(cipher, mark, first) for mark in marks[1:]]
-    vault.keys.write(lambda connection: connection.execute(insert(persons.MARKS), rows))
+    rows = [person_keys.mark_row(cipher, mark, first) for mark in marks[1:]]
+    vault.keys.write(lambda connection: connection.execute(insert(person_keys.MARKS), rows))

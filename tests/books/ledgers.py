@@ -17,11 +17,11 @@ from random import Random
 from typing import Any, Final
 
 from tallystick.contracts import Account
-from tallystick.contracts.levels import LEVELS, meaning_of
-from tallystick.network.proofs.certificates import Certificate, CertVote
-from tallystick.network.proofs.governed import RULES_KEY, Limit, limits_in
+from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.network.proofs.governance_records import RULES_KEY, Limit, limits_in
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import (
     AssetEntry,
     Genesis,
@@ -32,7 +32,6 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import AccountId, Link, NodeId, ParticipantId, PaymentId, View
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.network.wire.signing import Phase, ready_message, vote_message
 from tallystick.network.wire.transactions import (
     Change,
     Decide,
@@ -45,20 +44,21 @@ from tallystick.network.wire.transactions import (
     Ruling,
     Transfer,
 )
-from tallystick.node.books.block import Block
-from tallystick.node.books.database import Database
-from tallystick.node.books.following.checking import Checker
-from tallystick.node.books.kept.migrating import migrate
-from tallystick.node.books.records.runs import keep_runs
-from tallystick.node.books.snapshot import Books
-from tallystick.node.books.writing.blocks import BlockWriter
-from tallystick.node.books.writing.generations import begin_books
+from tallystick.network.wire.vote_signing import Phase, ready_message, vote_message
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.block_record import BlockRecord, BlockRecord2
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.pool.admission import BodyChecker
-from tallystick.node.people.vault import Vault
-from tallystick.node.storage.memory import MemoryStore
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.storage.memory_store import MemoryStore
+from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.certified_block import Block
+from tallystick.services.books.database import Database
+from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.personal_data.vault import Vault
 from tests.deciding import money_of
 from tests.sim.crypto import Purse, VoteKeys, spend_public
 

@@ -8,7 +8,8 @@ from sqlalchemy import Connection, delete, insert
 
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.transactions import Ruling
-from tallystick.node.books.kept.fraud_tables import (
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.store.fraud_tables import (
     HEALTH,
     NOTICES,
     VERDICT_HISTORY,
@@ -16,7 +17,6 @@ from tallystick.node.books.kept.fraud_tables import (
     Health,
     Reason,
 )
-from tallystick.node.books.places import Place
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
 from tests.books.waiting import people_decide
 

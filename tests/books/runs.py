@@ -6,7 +6,7 @@ from typing import Protocol
 import msgspec
 
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.sharing.runs import GivenRun, run_from
+from tallystick.node.core.sync.block_ranges import GivenRun, run_from
 
 
 class HasLedger(Protocol):

@@ -18,22 +18,22 @@ from prometheus_client import CollectorRegistry
 from sqlalchemy import Connection
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.node.api.credentials import Credentials
-from tallystick.node.api.frame import Front
 from tallystick.node.api.metrics import RequestMeters
-from tallystick.node.api.quotas import Quotas
-from tallystick.node.api.server import ApiServer
-from tallystick.node.books.api.app import AGAIN, VOICE, make_books_app
-from tallystick.node.books.api.parts import BooksParts
-from tallystick.node.books.api.watching import Watch
-from tallystick.node.books.database import open_database
-from tallystick.node.books.following.checking import Checker
-from tallystick.node.books.kept.migrating import migrate
-from tallystick.node.books.records.runs import keep_runs
-from tallystick.node.books.snapshot import Books
-from tallystick.node.books.writing.blocks import BlockWriter
-from tallystick.node.books.writing.generations import begin_books
-from tallystick.node.people.store import bind
+from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.middleware import Front
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.services.books.api.app import AGAIN, VOICE, make_books_app
+from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.dependencies import BooksParts
+from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.database import open_database
+from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.personal_data.tables import bind
 from tests.books.keys import new_vault
 from tests.books.ledgers import Holder, Town
 from tests.books.runs import runs_of

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tallystick.node.books.api.viewers import viewer_of
-from tallystick.node.books.pages import IssuerSignIn, TokenSignIn, add_pages
-from tallystick.node.books.pages.paying import Paying
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.services.books.web.payment_form import Paying
 from tests.books.ledgers import Town
 from tests.books.stage import BooksStage
 

@@ -1,6 +1,6 @@
 """Millions of payments in minutes, to measure the books with: blocks of the right form and size that nobody executed or signed.
 
-Only `node.books.writing` takes them: their certificates, roots and signatures do not exist. Real ones come from `ledgers`.
+Only `services.books.projection` takes them: their certificates, roots and signatures do not exist. Real ones come from `ledgers`.
 
     python -m tests.books.volumes sqlite:///big.sqlite 1000000
 """
@@ -21,10 +21,10 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import AccountId, Link, ParticipantId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transfer, Witness
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.books.block import Block
-from tallystick.node.books.database import open_database
-from tallystick.node.books.writing.blocks import BlockWriter
-from tallystick.node.books.writing.generations import begin_books, standing
+from tallystick.services.books.certified_block import Block
+from tallystick.services.books.database import open_database
+from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.projection.table_generations import begin_books, standing
 from tests.books.ledgers import START_MS, town_genesis
 
 PER_BLOCK: Final = 500

@@ -1,4 +1,4 @@
-"""Plays docs/operating/first-member.md on a system of its own: the commands of the page, in the order in which banks would type them.
+"""Plays docs/operations/join-a-network.md on a system of its own: the commands of the page, in the order in which banks would type them.
 
     python first_member.py CLONE install      the first step, which needs the way to the packages
     python first_member.py CLONE              all others, with four other banks' nodes on the same machine
@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 
 CLONE = Path(sys.argv[1]).resolve()
-PAGE = CLONE / "docs/operating/first-member.md"
+PAGE = CLONE / "docs/operations/join-a-network.md"
 WORK = Path("/srv/banks")
 OTHERS = ("bank-a", "bank-b", "bank-c", "bank-d")
 

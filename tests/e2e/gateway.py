@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
-from tallystick.node.iso import store
-from tallystick.node.iso.config import load_config
-from tallystick.node.iso.ids import payment_id
-from tallystick.node.iso.running import Hub, now_ms, open_hub
+from tallystick.services.iso import store
+from tallystick.services.iso.config import load_config
+from tallystick.services.iso.message_ids import payment_id
+from tallystick.services.iso.service import Hub, now_ms, open_hub
 from tallystick.testing import RunningNetwork
-from tests.unit.iso20022.samples import UETR, document
+from tests.unit.network.iso20022.samples import UETR, document
 
 
 def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:

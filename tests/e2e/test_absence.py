@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork, tallystick
-from tallystick.wallet.core import build
+from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tests.e2e.test_smoke import verify, wallet_of
 
@@ -34,13 +34,13 @@ async def test_a_payment_that_was_lost_on_the_way_is_proven_never_to_settle(
     async with wallet_of(network, "bank-a") as bank, wallet_of(network, "bank-b") as other:
         lost, ordered = (
             bank.sign(
-                build.transfer(
+                tx_builder.transfer(
                     bank.terms,
                     account=bank.account,
                     creditor=other.account,
                     amount="1.00",
                     asset="USD",
-                    id=build.parse_id(name),
+                    id=tx_builder.parse_id(name),
                     now_ms=time.time_ns() // 1_000_000,
                     valid_for_ms=15_000,
                     settle_by_ms=0,

@@ -16,7 +16,7 @@ import pytest
 from localnet.bulk_client import NodeClient, Press, keystore_signer, limits, settle
 from localnet.network import LocalNetwork
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 TRANSACTIONS = 20_000
 WAVE = 500

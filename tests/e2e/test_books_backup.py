@@ -8,11 +8,11 @@ from typer.testing import CliRunner
 
 from tallystick.__main__ import app
 from tallystick.testing import running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.test_people import run
 from tests.unit.cli.whole_command import have_whole_command
 
-PAGE = Path(__file__).parents[2] / "docs" / "operating" / "books-backup.md"
+PAGE = Path(__file__).parents[2] / "docs/operations/books-backup.md"
 HERS, CONFIG = "DE89370400440532013000", "--config books/books.toml"
 
 

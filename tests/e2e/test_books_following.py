@@ -13,32 +13,32 @@ import pytest
 from sqlalchemy import Connection, func, select, update
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.books.asking import members
-from tallystick.node.books.config import BooksConfig
-from tallystick.node.books.database import Database, SqliteDatabase
-from tallystick.node.books.following.alarms import AlarmKind, alarms_about
-from tallystick.node.books.following.comparing import Comparing
-from tallystick.node.books.following.follower import follow
-from tallystick.node.books.following.node_watching import HttpStatuses, NodeWatching
-from tallystick.node.books.following.nodes import Lines
-from tallystick.node.books.following.progress import progress
-from tallystick.node.books.places import place_at
-from tallystick.node.books.records.receipts import Receipts
-from tallystick.node.books.seeing import Viewer
-from tallystick.node.books.snapshot import Books
-from tallystick.node.books.tables import GENERATIONS, tables_of
-from tallystick.node.books.views import MemberState
-from tallystick.node.books.writing.generations import begin_books
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.cursor import place_at
+from tallystick.services.books.database import Database, SqliteDatabase
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.queries import members
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.sync.alerts import AlarmKind, alarms_about
+from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.books.sync.node_client import Lines
+from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeWatching
+from tallystick.services.books.sync.progress import progress
+from tallystick.services.books.sync.reconciliation import Comparing
+from tallystick.services.books.tables import GENERATIONS, tables_of
+from tallystick.services.books.view_models import MemberState
+from tallystick.services.books.visibility import Viewer
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import town_genesis
 
 FOLLOW = """
 import asyncio, sys
 from pathlib import Path
-from tallystick.node.books.database import SqliteDatabase
-from tallystick.node.books.following.follower import follow
+from tallystick.services.books.database import SqliteDatabase
+from tallystick.services.books.sync.block_follower import follow
 from tests.e2e.test_books_following import config_of
 
 asyncio.run(follow(config_of(Path(sys.argv[1])), SqliteDatabase(Path(sys.argv[2])), asyncio.Event()))

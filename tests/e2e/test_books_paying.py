@@ -11,7 +11,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.testing import running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]

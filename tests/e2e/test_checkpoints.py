@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tallystick.cli.node_client import NodeClient
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
@@ -14,12 +15,11 @@ from tallystick.network.proofs.checkpoints import (
     document_from_bytes,
     verify_checkpoint,
 )
-from tallystick.network.proofs.members import MemberSet
 from tallystick.network.proofs.merkle import verify_consistency
-from tallystick.network.proofs.notes import parse_note
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.proofs.signed_notes import parse_note
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import EngineName
-from tallystick.node.cli.node_client import NodeClient
 from tallystick.testing import RunningNetwork, running_network
 
 ENGINES: tuple[EngineName, ...] = ("pbft", "raft")

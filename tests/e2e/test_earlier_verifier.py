@@ -12,9 +12,9 @@ PUBLISHED: dict[str, Any] = json.loads(
 )
 SAYS = """
 import json, sys
-from tallystick.network.proofs.document import receipt_from_bytes
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.json_format import receipt_from_bytes
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 
 asked = json.load(sys.stdin)

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork
-from localnet.town import Town
+from localnet.payers import Town
 from tests.e2e.relay import Relays
 
 ENGINES = ["pbft", "raft"]

@@ -143,5 +143,5 @@ def test_the_first_page_for_operators_makes_a_bare_machine_a_member(
 
 def test_a_ledger_is_kept_by_the_database_that_was_compiled(systems: dict[str, Path]) -> None:
     """On Debian 13 it is the distribution's LevelDB, and not the one of plyvel's wheels."""
-    tested = inside(systems["trixie"], ".venv/bin/python -m pytest -q tests/unit/storage")
+    tested = inside(systems["trixie"], ".venv/bin/python -m pytest -q tests/unit/node/storage")
     assert tested.returncode == 0, tested.stdout + tested.stderr

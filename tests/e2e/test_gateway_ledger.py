@@ -10,26 +10,26 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from localnet.hub import LocalHub
+from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
-from tallystick.network.proofs.naming import named_by
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.node.iso import paid_before
-from tallystick.node.iso.config import load_config
-from tallystick.node.iso.ids import payment_id
-from tallystick.node.iso.passing.commands import open_desk
-from tallystick.node.iso.paying import Paying
-from tallystick.node.iso.returns import Returns
+from tallystick.services.iso import duplicate_check
+from tallystick.services.iso.config import load_config
+from tallystick.services.iso.interbank.commands import open_desk
+from tallystick.services.iso.message_ids import payment_id
+from tallystick.services.iso.payment_processor import Paying
+from tallystick.services.iso.returns import Returns
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
-from tallystick.wallet.refunding import refunded_minor
-from tallystick.wallet.signers import LocalSigner
-from tallystick.wallet.used_ids import NoOutcome, UsedIds, Word
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.payment_requests.refunds import refunded_minor
+from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
 from tests.e2e.gateway import message, received, running
 from tests.e2e.test_token_scopes import bound_token
 
@@ -288,7 +288,7 @@ async def test_the_books_remember_a_refusal_after_the_nodes_have_pruned_it(
     async with running(office) as hub:
         assert await hub.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
     await indexed(net)
-    monkeypatch.setattr(paid_before, "perhaps_used", all_of)
+    monkeypatch.setattr(duplicate_check, "perhaps_used", all_of)
     monkeypatch.setattr(UsedIds, "outcome_ever", pruned)
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
     async with running(office, books=books) as hub:

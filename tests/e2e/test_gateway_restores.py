@@ -13,19 +13,19 @@ from pathlib import Path
 
 import pytest
 
-from localnet.hub import LocalHub
+from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import read_in_parts
-from tallystick.node.iso import store
-from tallystick.node.iso.ids import legacy_key_of, payment_id
-from tallystick.node.iso.paid_before import PaidBefore, unknown
-from tallystick.node.iso.routing import Destinations
-from tallystick.node.iso.verdicts import OPEN, Verdict, refused
+from tallystick.services.iso import store
+from tallystick.services.iso.duplicate_check import PaidBefore, unknown
+from tallystick.services.iso.message_ids import legacy_key_of, payment_id
+from tallystick.services.iso.payment_status import OPEN, Verdict, refused
+from tallystick.services.iso.routing import Destinations
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import Running, message, received, running
-from tests.unit.iso20022.samples import agent
+from tests.unit.network.iso20022.samples import agent
 
 DURABLE = ("release", "sign", "end")
 """The writes to the store after which a backup differs."""

@@ -9,11 +9,11 @@ from signal import SIGTERM
 
 import pytest
 
-from localnet.hub import LocalHub, own_account, wallet_of
+from localnet.gateway import LocalHub, own_account, wallet_of
 from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
-from tests.unit.iso20022.samples import BETWEEN, UETR, agent, document
+from tests.unit.network.iso20022.samples import BETWEEN, UETR, agent, document
 
 PAYMENTS = 200
 

@@ -11,7 +11,7 @@ import pytest
 
 from localnet.bulk_client import NodeClient, settle
 from localnet.network import OBSERVER, LocalNetwork, Trouble, tail, tallystick
-from localnet.town import Town
+from localnet.payers import Town
 from tallystick.network.wire.transactions.codec import decode
 
 PAYMENTS = 600

@@ -8,7 +8,7 @@ import pytest
 
 from localnet.bulk_client import NodeClient, settle
 from localnet.network import LocalNetwork
-from localnet.town import Town
+from localnet.payers import Town
 
 PAYMENTS = 400
 """Accepted at least; ten in a batch."""

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork
-from localnet.town import Town
+from localnet.payers import Town
 
 KILLS = 20
 DOWN_S = 1.2

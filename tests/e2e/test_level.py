@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from localnet.network import tallystick
-from tallystick.contracts.levels import NEWEST
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.outcomes import Settled
 

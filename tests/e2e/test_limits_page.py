@@ -1,4 +1,4 @@
-"""docs/limits.md: a compliance officer does what the page says, on real nodes, and reads what it shows."""
+"""docs/guides/change-limits.md: a compliance officer does what the page says, on real nodes, and reads what it shows."""
 
 import json
 import re
@@ -12,7 +12,7 @@ import pytest
 
 from localnet.network import BOOKS, LocalNetwork, tallystick
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs/limits.md"
+PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/change-limits.md"
 
 
 def run(network: LocalNetwork, *words: str, code: int = 0) -> str:

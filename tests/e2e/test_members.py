@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork, free_ports, tail, tallystick
-from localnet.town import Town
+from localnet.payers import Town
 from tests.e2e.test_faults import Payers, assert_settles
 
 OTHERS = ["bank-a", "bank-c", "bank-d"]

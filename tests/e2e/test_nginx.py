@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from localnet.network import Trouble
-from servers.keeping import Kept
 from servers.nginx import prepare, serve
+from servers.server_folder import Kept
 from tallystick.testing import free_base_port
 from tests.security.real_node import RealNetwork
 from tests.unit.cli.test_checkpoints import network

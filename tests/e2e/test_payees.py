@@ -1,4 +1,4 @@
-"""docs/payees.md on a real network: a clerk pays by name, sees whom that is, and pays nobody whom he has not seen."""
+"""docs/guides/payees.md on a real network: a clerk pays by name, sees whom that is, and pays nobody whom he has not seen."""
 
 import json
 import re
@@ -10,10 +10,10 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import file_payees
+from tallystick.wallet.cli.payment_file import payee_lookup
 from tests.unit.wallet.desk import command
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "payees.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payees.md"
 BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
@@ -117,7 +117,7 @@ def test_at_a_terminal_the_clerk_is_shown_the_payees_and_asked(
     shop = net.account("bank-b").hex()
     assert run("payees", "add", "Ole Berg", shop, "--as", "bank-a").exit_code == 0
     Path("ole.csv").write_text("id,creditor,amount,asset\nole-1,Ole Berg,4.00,USD\n")
-    monkeypatch.setattr(file_payees, "is_somebody_there", lambda: True)
+    monkeypatch.setattr(payee_lookup, "is_somebody_there", lambda: True)
     paying = ("pay", "--file", "ole.csv", "--as", "bank-a")
     no = run(*paying, said="n\n")
     assert (no.exit_code, f"Ole Berg: Ole Berg, {shop} at bank-b" in no.stderr) == (2, True)

@@ -13,23 +13,23 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from localnet.hub import LocalHub
+from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork, tallystick
 from tallystick.__main__ import app
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
-from tallystick.node.iso import paid_before, store
-from tallystick.node.iso.config import load_config
-from tallystick.node.iso.running import now_ms
+from tallystick.services.iso import duplicate_check, store
+from tallystick.services.iso.config import load_config
+from tallystick.services.iso.service import now_ms
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core import build
+from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Unreachable
-from tallystick.wallet.used_ids import NoOutcome, UsedIds, Word
+from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
 from tests.e2e.gateway import change, message, pay_by_hand, received, running
 from tests.unit.cli.whole_command import have_whole_command
 
-PAGE = (Path(__file__).parents[2] / "docs" / "payment-hub.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/guides/iso20022-gateway.md").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -92,7 +92,9 @@ async def test_old_bytes_in_a_backup_do_not_reject_what_newer_ones_have_paid(net
     async with running(office) as hub, net.wallet("bank-a") as bank:
         await hub.take(message(uetr))
         (row,) = await hub.database.read(store.due, now_ms(), 500)
-        envelope = build.envelope_of(bank.terms, bank.account, row.key, now_ms() - 120_000, 1_000)
+        envelope = tx_builder.envelope_of(
+            bank.terms, bank.account, row.key, now_ms() - 120_000, 1_000
+        )
         overdue = bank.sign(
             Transfer(*envelope, creditor=net.account("bank-b"), asset="EUR", amount_minor=100)
         )
@@ -121,13 +123,13 @@ async def test_nothing_is_rejected_or_signed_while_nobody_can_tell_what_was_paid
     async def pruned(*_):
         return NoOutcome(Word.LEDGER)
 
-    texts = [message(str(uuid.uuid4())) for _ in range(2 * paid_before.TOGETHER)]
+    texts = [message(str(uuid.uuid4())) for _ in range(2 * duplicate_check.TOGETHER)]
     async with running(office) as hub:
-        monkeypatch.setattr(paid_before, "perhaps_used", all_of)
+        monkeypatch.setattr(duplicate_check, "perhaps_used", all_of)
         monkeypatch.setattr(UsedIds, "outcome_ever", silent)
         texts[0] = texts[0].replace("BANKFRPP", "NEWBFRPP")
         assert await hub.answers(*texts) == ["PDNG"] * len(texts)
-        assert len(asked) == paid_before.TOGETHER, "one silence counts for all"
+        assert len(asked) == duplicate_check.TOGETHER, "one silence counts for all"
         monkeypatch.setattr(UsedIds, "outcome_ever", pruned)
         change(office, "UPDATE blocks_1 SET time_ms = 0")  # the bank's own books are far behind
         assert await hub.work() == []

@@ -9,8 +9,8 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.core.build import parse_id
-from tallystick.wallet.used_in_bulk import perhaps_used, settled_among
+from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.submission.used_ids_bulk import perhaps_used, settled_among
 from tests.unit.wallet.desk import command
 
 LINES = 40

@@ -13,10 +13,10 @@ from tallystick import receipt_from_bytes
 from tallystick.__main__ import app
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.cli.whole_command import have_whole_command
 
-PAGE = Path(__file__).parents[2] / "docs" / "people.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/data-subject-requests.md"
 FOUND = "Mustermann", "mustermann", "DE89370400440532013000"
 
 

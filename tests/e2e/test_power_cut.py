@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from localnet.network import LocalNetwork
-from localnet.town import Town
-from tests.unit.storage.power import tear
+from localnet.payers import Town
+from tests.unit.node.storage.power import tear
 
 
 @pytest.mark.timeout(180)

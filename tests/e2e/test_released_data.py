@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, free_ports, tallystick
-from tallystick.contracts.levels import NEWEST
+from tallystick.cli.bootstrap.tokens import issue, load_issuer
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis_hash
-from tallystick.node.api.tokens import Scope
-from tallystick.node.cli.founding.tokens import issue, load_issuer
+from tallystick.server.auth.tokens import Scope
 
 RELEASED = Path(__file__).resolve().parents[3] / "shared" / "released"
 RELEASES = ("f95818e", "96f61fa")

@@ -18,12 +18,12 @@ import pytest
 
 from localnet.bulk_client import NodeClient, settle
 from localnet.network import OBSERVER, LocalNetwork, tallystick
-from localnet.town import Town
-from tallystick.node.cli.ledger.opening import keys_of
+from localnet.payers import Town
+from tallystick.cli.ledger.ledger_source import keys_of
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.horizon import first_of
-from tallystick.node.storage.opening import open_store
+from tallystick.node.core.ledger.pruning_boundary import first_of
+from tallystick.node.storage.store_factory import open_store
 
 BANK = "bank-a"
 VALIDITY_S, WINDOW_S = 12, 3

@@ -1,4 +1,4 @@
-"""The shop of docs/app.md in a real browser, killed before each thing that it writes: one parcel, one refund, no money lost."""
+"""The shop of docs/guides/accept-payments.md in a real browser, killed before each thing that it writes: one parcel, one refund, no money lost."""
 
 import os
 import sqlite3
@@ -97,7 +97,7 @@ def pay(network: RunningNetwork, link: str) -> Outcome:
 def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
     network: RunningNetwork, chromium: str, tmp_path: Path
 ) -> None:
-    page = (ROOT / "docs/app.md").read_text("utf-8")
+    page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
     for found in BLOCK.finditer(page):
         (tmp_path / found["name"]).write_text(found["code"], "utf-8")
     (tmp_path / "mortal.py").write_text(MORTAL)

@@ -9,12 +9,12 @@ import pytest
 
 from localnet.bulk_client import NodeClient, Press, keystore_signer, settle
 from localnet.network import OBSERVER, LocalNetwork, tallystick
-from tallystick.network.proofs.document import receipt_to_bytes
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import NotTaken
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 
 def wallet_of(network: LocalNetwork, participant: str) -> Wallet:
@@ -83,7 +83,7 @@ async def test_a_rejection_is_proven_too_and_a_changed_byte_is_found(
     digits = [at for at, byte in enumerate(document) if byte in b"0123456789abcdef"]
     for at in digits[
         :: len(digits) // 3
-    ]:  # every byte is changed in tests/unit/proofs, without a process for each
+    ]:  # every byte is changed in tests/unit/network/proofs, without a process for each
         changed = (
             document[:at] + (b"1" if document[at : at + 1] == b"0" else b"0") + document[at + 1 :]
         )

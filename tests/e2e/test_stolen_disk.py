@@ -4,14 +4,14 @@ import asyncio
 import json
 import subprocess
 
-from demos.thief import readable
+from demos.plaintext_search import readable
 from localnet.bulk_client import keystore_signer
 from localnet.network import LocalNetwork, tallystick
 from tallystick.node.storage.key_sources import make_key_file
 from tallystick.node.storage.keyring import head_of
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 AMOUNT = "7654.32"
 

@@ -10,9 +10,9 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick import LocalSigner, Settled, Wallet
+from tallystick.cli import network_app
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
-from tallystick.node.cli import network_app
 from tallystick.testing import RunningNetwork, running_network
 from tests.security.edge import Edge
 from tests.unit.wallet.desk import command

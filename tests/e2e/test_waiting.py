@@ -12,12 +12,12 @@ import pytest
 from tallystick import LocalSigner
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Subject
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.core.limits import Bound
+from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
-from tallystick.wallet.core.signed import Signed
+from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 
 LIMITS = {

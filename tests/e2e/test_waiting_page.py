@@ -1,4 +1,4 @@
-"""docs/waiting.md: a compliance office does what the page says, on real nodes, and reads what it shows."""
+"""docs/guides/review-held-payments.md: a compliance office does what the page says, on real nodes, and reads what it shows."""
 
 import json
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.test_limits_page import run, steps
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs/waiting.md"
+PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-payments.md"
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
 
 

@@ -15,7 +15,7 @@ from web3.exceptions import ContractLogicError, TransactionNotFound, Web3RPCErro
 
 import tallystick.web3
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 
 COMPILED: list[dict[str, Any]] = [
@@ -83,7 +83,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/web3.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/guides/web3.md"])
 def test_the_example_of_the_manual_runs_as_it_is_written(
     page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
 ) -> None:

@@ -14,11 +14,11 @@ from web3 import Web3
 
 import tallystick.web3
 from tallystick.network.transport.tls import make_identity
-from tallystick.node.api.tls import server_context
+from tallystick.server.auth.tls import server_context
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile
-from tallystick.wallet.signers import LocalSigner
-from tallystick.wallet.tls import Credentials, pinned_context
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
+from tallystick.wallet.transport.tls import Credentials, pinned_context
 from tests.books.process import BooksProcess
 
 Fault = Literal["silence", "503"]

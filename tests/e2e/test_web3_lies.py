@@ -17,7 +17,7 @@ from tallystick.network.ethereum.erc20 import Assets
 from tallystick.network.ethereum.errors import REFUSED, REVERTED
 from tallystick.network.ethereum.methods import Methods
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.liar import Liar, changed, lies_about, truth
 from tests.books.process import BooksProcess
 

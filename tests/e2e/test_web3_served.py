@@ -18,7 +18,7 @@ from websockets import ConnectionClosed
 
 import tallystick.web3
 from tallystick.testing import RunningNetwork, free_base_port, running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess, ended, started
 
 

@@ -10,7 +10,7 @@ specification's witness each statement to its rules. Calm and progress are the s
 from dataclasses import dataclass
 from random import Random
 
-from tallystick.consensus.api import Tick, ValidationResult
+from tallystick.consensus.engine_api import Tick, ValidationResult
 from tallystick.consensus.raft import Raft
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import lies

@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.consensus.accountability import guard
-from tallystick.consensus.pbft import ordering, state, view_change
+from tallystick.consensus.accountability import double_sign_guard
+from tallystick.consensus.pbft import normal_case, state, view_change
 from tallystick.consensus.pbft.messages import ViewChange
-from tallystick.consensus.raft import core as raft_core
-from tallystick.consensus.raft import elections, following
+from tallystick.consensus.raft import elections, follower
+from tallystick.consensus.raft import engine as raft_core
 from tallystick.consensus.raft import state as raft_state
 from tallystick.consensus.raft.state import RaftState
-from tallystick.network.proofs.certificates import Certificate
-from tallystick.network.wire.faults import InvariantError
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Height, View
 from tests.explorer.explorer import Explored, explore
 
@@ -75,19 +75,19 @@ def test_a_run_is_the_same_twice() -> None:
 
 
 def acknowledges_its_whole_log(patch: pytest.MonkeyPatch) -> None:
-    honest = following._acknowledge
+    honest = follower._acknowledge
 
     def whole_log(at: RaftState, match: Height, round_: int) -> None:
         honest(at, at.log.last_height, round_)
 
-    patch.setattr(following, "_acknowledge", whole_log)
+    patch.setattr(follower, "_acknowledge", whole_log)
 
 
 def commit_index_past_the_append(patch: pytest.MonkeyPatch) -> None:
     def trusts(at: RaftState) -> None:
         at.commit = Height(max(at.commit, min(at.leader_commit, at.log.last_height)))
 
-    patch.setattr(following, "advance_commit", trusts)
+    patch.setattr(follower, "advance_commit", trusts)
 
 
 def vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
@@ -99,7 +99,7 @@ def vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
         self._state.voted_for = None
 
     patch.setattr(raft_core.Raft, "__init__", init)
-    patch.setattr(guard.Guard, "may_change_view", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "may_change_view", lambda *_: True)
 
 
 def term_and_vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
@@ -110,10 +110,10 @@ def term_and_vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
         return raft_state.RECORD.encode(replace(kept, term=View(0), voted_for=None))
 
     patch.setattr(raft_state.RaftState, "_record", record)
-    patch.setattr(guard.Guard, "floor", property(lambda _: View(0)))
-    patch.setattr(guard.Guard, "may_change_view", lambda *_: True)
-    patch.setattr(guard.Guard, "may_prepare", lambda *_: True)
-    patch.setattr(guard.Guard, "may_commit", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "floor", property(lambda _: View(0)))
+    patch.setattr(double_sign_guard.Guard, "may_change_view", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "may_prepare", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "may_commit", lambda *_: True)
 
 
 def any_log_may_lead(patch: pytest.MonkeyPatch) -> None:
@@ -142,9 +142,9 @@ def view_changes_show_nothing(patch: pytest.MonkeyPatch) -> None:
 
 
 def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(guard.Guard, "_vacant", lambda *_: True)
-    patch.setattr(guard.Guard, "last_prepared", lambda *_: None)
-    patch.setattr(guard.Guard, "may_prepare", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "_vacant", lambda *_: True)
+    patch.setattr(double_sign_guard.Guard, "last_prepared", lambda *_: None)
+    patch.setattr(double_sign_guard.Guard, "may_prepare", lambda *_: True)
 
 
 def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
@@ -153,8 +153,8 @@ def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
         link = at.proposals.get(Height(height))
         return None if link is None else at.blocks.get(link)
 
-    patch.setattr(ordering, "_next_block", next_block)
-    patch.setattr(guard, "_child", lambda *_: True)
+    patch.setattr(normal_case, "_next_block", next_block)
+    patch.setattr(double_sign_guard, "_child", lambda *_: True)
 
 
 @pytest.mark.parametrize(

@@ -17,11 +17,11 @@ from web3 import Web3
 import javascript
 import tallystick.web3
 from servers.kafka import start_broker
-from servers.keeping import Kept
+from servers.server_folder import Kept
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.books.places import Place, place_from
-from tallystick.node.relay.events import common_headers, message_of
-from tallystick.node.relay.next_events import Wanted, events_after
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.relay.cloud_events import common_headers, message_of
+from tallystick.services.relay.event_reader import Wanted, events_after
 from tallystick.testing import free_base_port
 from tests.books.process import ended, started
 from tests.books.visitor import Visitor

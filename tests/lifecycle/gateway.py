@@ -10,16 +10,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar
 
-from localnet.hub import LocalHub
+from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
-from tallystick.network.wire.faults import Refused
-from tallystick.node.books.config import load_config
-from tallystick.node.books.following.follower import follow
-from tallystick.node.books.running import open_books
-from tallystick.node.books.snapshot import Books
-from tallystick.node.people.payees import add
-from tallystick.node.people.payees_named import payee_of
-from tallystick.node.people.vault import open_vault
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.config import load_config
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.personal_data.payee_directory import add
+from tallystick.services.personal_data.payee_entry import payee_of
+from tallystick.services.personal_data.vault import open_vault
 from tests.e2e.gateway import message, running
 from tests.lifecycle.scene import PAYER_BANK, Scene
 from tests.lifecycle.senders import Sender

@@ -20,11 +20,11 @@ from lxml import html
 from web3 import Web3
 from web3.exceptions import TransactionNotFound
 
-from tallystick.network.iso20022.reports import WITHIN_DAY
-from tallystick.node.books.places import Place
-from tallystick.node.books.time_zones import zone_of
-from tallystick.node.iso.notifying import Notifier
-from tallystick.node.iso.reporting import Reporter, ReportFile
+from tallystick.network.iso20022.camt_writer import WITHIN_DAY
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.iso.account_reports import Reporter, ReportFile
+from tallystick.services.iso.notifications import Notifier
 from tallystick.wallet.history import entries as sdk
 from tests.books.listener import Listener
 from tests.lifecycle.clients import Document, erc20, kafka_events, visitor, webhook_events
@@ -32,7 +32,7 @@ from tests.lifecycle.histories import ASSET
 from tests.lifecycle.scene import MARKER_ASSET, PATIENCE_S, PAYER_BANK, Scene
 from tests.lifecycle.senders import Cli, Http, Npm
 from tests.lifecycle.views import Account, Entry, Outcome, Payment, Report, Statement, minor
-from tests.unit.iso.statements import BY, page_of
+from tests.unit.services.iso.statements import BY, page_of
 
 
 @dataclass(frozen=True)

@@ -15,10 +15,10 @@ from typer.testing import CliRunner, Result
 from tallystick import LocalSigner
 from tallystick.__main__ import app
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.books.config import load_config
-from tallystick.node.books.running import open_books
-from tallystick.node.books.snapshot import Books
-from tallystick.node.iso.ids import payment_id
+from tallystick.services.books.config import load_config
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.iso.message_ids import payment_id
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
 from tests.lifecycle.histories import ASSET, HISTORIES, LIMITS, Action, History, received

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from web3 import Web3
 
 from tallystick.network.wire.transactions import Ruling, Transaction
-from tallystick.wallet.core import build, outcomes, waiting
+from tallystick.wallet.core import hold_builder, outcomes, tx_builder
 from tests.lifecycle.clients import Document, JavaScript, erc20
 from tests.lifecycle.histories import ASSET, History
 from tests.lifecycle.scene import PAYER_BANK, Scene
@@ -53,7 +53,7 @@ def _now_ms() -> int:
 
 def _unsigned(scene: Scene, payment: Payment) -> Transaction:
     order, (payee, amount, asset) = payment.history.order, single_leg(payment)
-    draft = (waiting.payment if order.may_wait else build.transfer)(
+    draft = (hold_builder.payment if order.may_wait else tx_builder.transfer)(
         scene.wallet(payment.payer).wallet.terms,
         account=payment.payer.id,
         creditor=bytes.fromhex(payee),
@@ -129,7 +129,7 @@ class Http(Sender):
         return self._read(result, result["receipt"])
 
     def cancel(self, payment: Payment) -> None:
-        decision = waiting.decide(
+        decision = hold_builder.decide(
             self.scene.wallet(payment.payer).wallet.terms,
             account=payment.payer.id,
             payment=payment.digest,

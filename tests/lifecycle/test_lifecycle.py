@@ -10,7 +10,7 @@ import pytest
 import javascript
 import verifier
 from tallystick.network.wire.genesis import Parameters
-from tallystick.node.books.telling import sending
+from tallystick.services.books.webhooks import delivery
 from tallystick.testing import running_network
 from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import Pacs
@@ -44,7 +44,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory, npm_missing: str | None) -> 
         settings = re.sub(r"(?m)^webhooks\b.*", "", config.read_text())
         config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(sending, "TRUST", ssl.create_default_context(cafile=keys / "tls.crt"))
+        patch.setattr(delivery, "TRUST", ssl.create_default_context(cafile=keys / "tls.crt"))
         net.start_books()
         played = Scene(net, stack, receiver)
         names = [name for name in SENDERS if not (name == "javascript" and npm_missing)]

@@ -8,52 +8,56 @@ from typing import Any
 
 import pytest
 
-from tallystick.contracts import consumption
-from tallystick.contracts.aml import windows as sums
-from tallystick.network.proofs import absence, verdict, windows
+from tallystick.contracts import replay_protection
+from tallystick.contracts.aml import rolling_window as sums
+from tallystick.network.proofs import expiry_windows, non_inclusion, verification_result
 from tallystick.network.wire.bounds import PIPELINE_MAX
 from tallystick.network.wire.genesis import Genesis
-from tallystick.node.core.ledger import horizon, schema
+from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.taken_ids import TakenIds
+from tallystick.node.core.ledger.used_ids import TakenIds
 from tallystick.node.core.ports import Store
-from tallystick.node.upkeep.prune import pruning
+from tallystick.node.maintenance.prune import pruner
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
 from tests.mutants.sealed_rows import in_a_folder
 from tests.unit.contracts import test_closing, test_state
-from tests.unit.core.ledger import test_reserved_ids
-from tests.unit.proofs import test_absence
-from tests.unit.upkeep.prune import test_live_pruning, test_pruning
+from tests.unit.network.proofs import test_non_inclusion
+from tests.unit.node.core.ledger import test_reserved_ids
+from tests.unit.node.maintenance.prune import test_online_pruner, test_pruner
 
 
-@mutant(play(test_absence.test_a_gap_between_the_neighbours_is_seen))
+@mutant(play(test_non_inclusion.test_a_gap_between_the_neighbours_is_seen))
 def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Any two entries around the payment prove its absence, though it stands between them."""
-    real = verdict.expect
+    real = verification_result.expect
 
     def expect(condition: bool, sentence: str) -> None:
         real(condition or sentence.startswith("the two neighbouring entries"), sentence)
 
-    patch.setattr("tallystick.network.proofs.absence.expect", expect)
+    patch.setattr("tallystick.network.proofs.non_inclusion.expect", expect)
 
 
-@mutant(play(test_absence.test_a_strangers_copies_neither_hide_the_absence_nor_feign_the_digest))
+@mutant(
+    play(test_non_inclusion.test_a_strangers_copies_neither_hide_the_absence_nor_feign_the_digest)
+)
 def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
     """Whoever orders a copy of a payment under keys of his own makes its loss unprovable."""
-    patch.setattr(absence, "sought", lambda account, id_, digest: account + id_ + digest + b"\0")
+    patch.setattr(
+        non_inclusion, "sought", lambda account, id_, digest: account + id_ + digest + b"\0"
+    )
 
 
 @mutant(play(test_closing.test_a_block_hashes_no_more_than_its_share, lab=test_closing.place))
 def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
     """The block after a full minute hashes all of it: every member stops for a third of a second."""
-    begun = consumption._Closing.__init__
+    begun = replay_protection._Closing.__init__
 
     def begin(self: Any, *arguments: Any) -> None:
         begun(self, *arguments)
         self._left = 2**31
 
-    patch.setattr(consumption._Closing, "__init__", begin)
+    patch.setattr(replay_protection._Closing, "__init__", begin)
 
 
 @mutant(
@@ -64,28 +68,28 @@ def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
 )
 def a_window_closes_a_millisecond_early(patch: pytest.MonkeyPatch) -> None:
     """At the last millisecond of a window a payment is ordered that the window's tree no longer takes."""
-    early = "tallystick.contracts.consumption.window_start"
-    patch.setattr(early, lambda at, width: windows.window_start(at + 1, width))
+    early = "tallystick.contracts.replay_protection.window_start"
+    patch.setattr(early, lambda at, width: expiry_windows.window_start(at + 1, width))
 
 
 def payments_are_pruned() -> None:
     """As pytest would run it, with a folder of its own."""
-    lab = inspect.unwrap(test_pruning.lab)()
+    lab = inspect.unwrap(test_pruner.lab)()
     with TemporaryDirectory() as folder:
-        test_pruning.test_what_was_settled_is_never_absent_while_its_id_is_taken(lab, Path(folder))
+        test_pruner.test_what_was_settled_is_never_absent_while_its_id_is_taken(lab, Path(folder))
 
 
 def pruning_takes(patch: pytest.MonkeyPatch, table: bytes) -> None:
-    honest = pruning.next_piece
+    honest = pruner.next_piece
 
-    def greedy(store: Store, genesis: Genesis, keep_ms: int = 0) -> pruning.Piece | None:
+    def greedy(store: Store, genesis: Genesis, keep_ms: int = 0) -> pruner.Piece | None:
         piece = honest(store, genesis, keep_ms)
         if piece is None:
             return None
         gone = dict.fromkeys(key for key, _ in store.scan(table))
         return replace(piece, steps=[*piece.steps, gone])
 
-    patch.setattr(pruning, "next_piece", greedy)
+    patch.setattr(pruner, "next_piece", greedy)
 
 
 @mutant(payments_are_pruned)
@@ -102,12 +106,12 @@ def taken_ids_are_pruned(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     in_a_folder(
-        test_live_pruning.test_an_id_that_is_taken_again_while_its_first_block_leaves_stays_taken
+        test_online_pruner.test_an_id_that_is_taken_again_while_its_first_block_leaves_stays_taken
     )
 )
 def an_id_that_is_taken_again_leaves_with_its_first_block(patch: pytest.MonkeyPatch) -> None:
     """What was read before the id was taken again is deleted after it: here it is free, and elsewhere it is not."""
-    patch.setattr(horizon, "without_retaken", lambda pairs, read_at, row: pairs)
+    patch.setattr(pruning_boundary, "without_retaken", lambda pairs, read_at, row: pairs)
 
 
 @mutant(test_reserved_ids.test_the_network_agrees_on_when_an_id_is_free_and_a_late_member_too)
@@ -119,8 +123,8 @@ def ids_are_taken_for_as_long_as_a_row_is_there(patch: pytest.MonkeyPatch) -> No
 
 @mutant(
     play(
-        test_live_pruning.test_a_payment_of_long_ago_that_is_handed_in_again_is_not_said_to_be_merely_late,
-        lab=test_live_pruning.lab,
+        test_online_pruner.test_a_payment_of_long_ago_that_is_handed_in_again_is_not_said_to_be_merely_late,
+        lab=test_online_pruner.lab,
     )
 )
 def what_was_forgotten_was_never_paid(patch: pytest.MonkeyPatch) -> None:
@@ -136,7 +140,7 @@ def sums_of_turnover_overflow(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     play(
-        test_live_pruning.test_an_id_that_was_taken_again_before_its_first_block_leaves_stays_taken
+        test_online_pruner.test_an_id_that_was_taken_again_before_its_first_block_leaves_stays_taken
     )
 )
 def nobody_takes_an_id_again(patch: pytest.MonkeyPatch) -> None:
@@ -146,7 +150,7 @@ def nobody_takes_an_id_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     play(
-        test_live_pruning.test_an_id_stays_taken_though_who_took_it_again_stood_far_above_the_last_final_block
+        test_online_pruner.test_an_id_stays_taken_though_who_took_it_again_stood_far_above_the_last_final_block
     )
 )
 def who_takes_an_id_again_stands_right_above_the_last_final_block(

@@ -8,13 +8,13 @@ from tallystick.consensus.raft import replication, state
 from tallystick.consensus.raft.messages import AppendAck
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import Height, NodeId
-from tallystick.network.wire.transactions import fields
+from tallystick.network.wire.transactions import field_checks
 from tallystick.node.core import block_time
 from tallystick.node.core.events import BodyVerdict
 from tallystick.node.core.ledger import certified_state
-from tallystick.node.core.pool.admission import BodyChecker
-from tallystick.node.core.sharing import outlines
-from tallystick.node.core.sharing.quorum_reads import QuorumReads
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.sync import block_outlines
+from tallystick.node.core.sync.quorum_reads import QuorumReads
 from tallystick.node.runtime import clock
 from tallystick.node.runtime.clock import WallClock
 from tests.mutants.killers import play, seed
@@ -22,11 +22,11 @@ from tests.mutants.planted import MUTANTS, mutant
 from tests.sim.crypto import Bodies
 from tests.sim.hosts import Host
 from tests.sim.kernel import Kernel
-from tests.unit.core import test_clocks
-from tests.unit.core.ledger import test_closed_windows
-from tests.unit.core.sharing import test_quorum_reads, test_refuted_serving
-from tests.unit.raft import test_repaired
-from tests.unit.runtime import test_clock
+from tests.unit.consensus.raft import test_repaired
+from tests.unit.node.core import test_clocks
+from tests.unit.node.core.ledger import test_closed_windows
+from tests.unit.node.core.sync import test_quorum_reads, test_refuted_serving
+from tests.unit.node.runtime import test_clock
 
 
 @mutant(play(test_clock.test_time_outs_do_not_notice_that_the_machines_clock_is_set))
@@ -69,7 +69,7 @@ def any_later_answer_serves_a_reader(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_refuted_serving.test_an_answers_frame_is_counted_whole_whatever_the_blocks_hold))
 def an_answer_is_counted_without_its_lengths(patch: pytest.MonkeyPatch) -> None:
     """Whoever asks for many small outcomes halts the node that answers: its frame is above the bound."""
-    patch.setattr(outlines, "PART_BYTES", 0)
+    patch.setattr(block_outlines, "PART_BYTES", 0)
 
 
 @mutant(play(test_repaired.test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat))
@@ -105,7 +105,7 @@ def one_member_has_another_table_of_characters(patch: pytest.MonkeyPatch) -> Non
     def checked(self: Kernel, host: Host, raw: bytes) -> BodyVerdict:
         if host.node != 1:
             return honest(self, host, raw)
-        with patched.object(fields, "is_name", lambda name: name.isascii()):
+        with patched.object(field_checks, "is_name", lambda name: name.isascii()):
             return others.setdefault(id(self), Bodies(BodyChecker(self.genesis))).check(raw)
 
     honest = Kernel.checked

@@ -7,18 +7,18 @@ from typing import Any
 import plyvel
 import pytest
 
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.core import restoring
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.core import recovery
 from tallystick.node.core.effects import DiskBatch
+from tallystick.node.maintenance import data_folder as folder
 from tallystick.node.runtime.disk_writer import DiskWriter
-from tallystick.node.storage import guard_file, leveldb, log_tail
-from tallystick.node.upkeep import folder
-from tallystick.wallet.cli import journal
+from tallystick.node.storage import guard_file, leveldb, wal_repair
+from tallystick.wallet.cli.payment_file import journal
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.core import test_restart
-from tests.unit.runtime import test_disk_writer
-from tests.unit.storage import test_log_tail, test_power_cuts, test_stores
+from tests.unit.node.core import test_restart
+from tests.unit.node.runtime import test_disk_writer
+from tests.unit.node.storage import test_power_cuts, test_stores, test_wal_repair
 
 
 @mutant(play(test_disk_writer.test_a_failed_sync_is_told_once_and_nothing_is_written_after_it))
@@ -70,18 +70,19 @@ def new_names_are_not_synced(patch: pytest.MonkeyPatch) -> None:
 )
 def any_database_will_do(patch: pytest.MonkeyPatch) -> None:
     """A member begins with whatever ledger stands beside its key: an older one, another node's, or one that lost a row (R12, P7)."""
-    patch.setattr(restoring, "guard_fault", lambda *_: None)
+    patch.setattr(recovery, "guard_fault", lambda *_: None)
 
 
-@mutant(play(test_log_tail.test_zeros_in_what_was_acknowledged_are_damage))
+@mutant(play(test_wal_repair.test_zeros_in_what_was_acknowledged_are_damage))
 def whatever_is_unreadable_is_cut_off(patch: pytest.MonkeyPatch) -> None:
     """A hole in the log is taken for the write that a power cut interrupted, and every acknowledged write behind it is gone."""
-    patch.setattr(log_tail, "_is_whole", lambda log, at: False)
+    patch.setattr(wal_repair, "_is_whole", lambda log, at: False)
 
 
 @mutant(
     play(
-        test_log_tail.test_the_write_under_way_is_left_out_whichever_of_its_pages_are_zeros, rows=4
+        test_wal_repair.test_the_write_under_way_is_left_out_whichever_of_its_pages_are_zeros,
+        rows=4,
     )
 )
 def the_write_under_way_stays_in_the_log(patch: pytest.MonkeyPatch) -> None:

@@ -9,40 +9,45 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tallystick.consensus.api import CaughtUp, PersistRecord, ValidationResult
-from tallystick.consensus.pbft import ordering
+from tallystick.consensus.engine_api import CaughtUp, PersistRecord, ValidationResult
+from tallystick.consensus.pbft import normal_case
 from tallystick.consensus.raft import (
-    core,
-    countersigning,
-    election_clock,
+    countersignatures,
+    election_timer,
     elections,
-    following,
+    engine,
+    follower,
     log,
     membership,
-    operations,
     quorums,
+    read_index_and_transfer,
     replication,
 )
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import AppendEntries, AppendReject
 from tallystick.consensus.raft.state import RaftState
-from tallystick.contracts import authority, check_block, machine
+from tallystick.contracts import authorization, check_block, state_machine
 from tallystick.network.wire.ids import Height, NodeId, View
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import ledger, schema
-from tallystick.node.core.pool import mempool
-from tallystick.node.core.proposals import fairness
+from tallystick.node.core.mempool import pool
+from tallystick.node.core.proposals import censorship_detection
 from tallystick.node.core.replica import Replica
 from tests.explorer import test_explorer
 from tests.mutants.killers import play, scenario, seed
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_overfilling
-from tests.unit.contracts import test_machine
-from tests.unit.core import test_raft_epochs, test_raft_ledger
-from tests.unit.core.pool import test_refuted_share
-from tests.unit.core.proposals import test_fairness, test_judging
-from tests.unit.raft import test_elections, test_epochs, test_operations, test_restarts
-from tests.unit.raft import test_rollback_check as test_raft_rollback
+from tests.unit.consensus.raft import (
+    test_elections,
+    test_epochs,
+    test_read_index_and_transfer,
+    test_restarts,
+)
+from tests.unit.consensus.raft import test_rollback_check as test_raft_rollback
+from tests.unit.contracts import test_state_machine
+from tests.unit.node.core import test_raft_epochs, test_raft_ledger
+from tests.unit.node.core.mempool import test_refuted_share
+from tests.unit.node.core.proposals import test_censorship_detection, test_validation
 
 # -- Raft --------------------------------------------------------------------------------------------------------------
 
@@ -76,7 +81,7 @@ def hint_taken_for_match(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("raft/stale_append_truncates_nothing"))
 def eager_truncation(patch: pytest.MonkeyPatch) -> None:
     """Whatever stands beyond an append goes, conflict or not (R5; CCF 5927, 5991, 6016)."""
-    honest = following.on_append_entries
+    honest = follower.on_append_entries
 
     def on_append_entries(
         at: RaftState, sender: NodeId, append: AppendEntries, now_ms: int
@@ -86,7 +91,7 @@ def eager_truncation(patch: pytest.MonkeyPatch) -> None:
             at.log.truncate_from(Height(last + 1))
         honest(at, sender, append, now_ms)
 
-    patch.setattr(following, "on_append_entries", on_append_entries)
+    patch.setattr(follower, "on_append_entries", on_append_entries)
 
 
 @mutant(scenario("raft/ack_past_the_append"))
@@ -116,20 +121,20 @@ def any_log_may_lead(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("raft/countersign_after_commit"))
 def countersigned_at_append(patch: pytest.MonkeyPatch) -> None:
     """What is appended is signed at once: the receipt names a block that the next leader overwrites (R15)."""
-    honest = countersigning.sign
+    honest = countersignatures.sign
 
     def sign(at: RaftState, now_ms: int) -> None:
         commit, at.commit = at.commit, at.log.last_height
         honest(at, now_ms)
         at.commit = commit
 
-    patch.setattr(countersigning, "sign", sign)
+    patch.setattr(countersignatures, "sign", sign)
 
 
 @mutant(scenario("raft/low_term_is_told"))
 def leader_of_a_lower_term_is_ignored(patch: pytest.MonkeyPatch) -> None:
     """Its append gets no answer, so that it never learns of the later term (R8; etcd 8243, 8501)."""
-    honest = following.on_append_entries
+    honest = follower.on_append_entries
 
     def on_append_entries(
         at: RaftState, sender: NodeId, append: AppendEntries, now_ms: int
@@ -137,14 +142,14 @@ def leader_of_a_lower_term_is_ignored(patch: pytest.MonkeyPatch) -> None:
         if append.term >= at.term:
             honest(at, sender, append, now_ms)
 
-    patch.setattr(following, "on_append_entries", on_append_entries)
+    patch.setattr(follower, "on_append_entries", on_append_entries)
 
 
 @mutant(scenario("raft/prevote_disturbs_nobody"))
 def no_trial_and_no_loyalty(patch: pytest.MonkeyPatch) -> None:
     """Who hears no leader stands at once, and everybody listens (R9; Cloudflare, 2020-11-02)."""
     patch.setattr(elections, "campaign", elections.become_candidate)
-    patch.setattr(election_clock.ElectionClock, "sticks_to_leader", lambda *_: False)
+    patch.setattr(election_timer.ElectionClock, "sticks_to_leader", lambda *_: False)
 
 
 @mutant(scenario("raft/check_quorum"))
@@ -174,17 +179,21 @@ def promises_of_raft_leave_at_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RaftState, "send_after_sync", RaftState.send)
 
 
-@mutant(play(test_operations.test_a_leader_that_was_replaced_while_it_slept_serves_no_stale_read))
+@mutant(
+    play(
+        test_read_index_and_transfer.test_a_leader_that_was_replaced_while_it_slept_serves_no_stale_read
+    )
+)
 def read_confirmed_by_nobody(patch: pytest.MonkeyPatch) -> None:
     """A leader takes itself for current, as with a lease that a pause outlives (R14; etcd 20418)."""
-    honest = operations.confirm_reads
+    honest = read_index_and_transfer.confirm_reads
 
     def confirm_reads(at: RaftState) -> None:
         for progress in at.progress.values():
             progress.round = at.round
         honest(at)
 
-    patch.setattr(operations, "confirm_reads", confirm_reads)
+    patch.setattr(read_index_and_transfer, "confirm_reads", confirm_reads)
 
 
 @mutant(
@@ -203,13 +212,13 @@ def raft_goes_on_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_epochs.test_an_entry_above_the_last_one_is_an_alarm_and_is_never_acknowledged))
 def raft_acknowledges_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
     """A follower takes whatever its leader puts on a closing block."""
-    honest = following._contradiction
+    honest = follower._contradiction
 
     def contradiction(at: RaftState, entry: Any, known: Any) -> str | None:
         fault = honest(at, entry, known)
         return None if fault is not None and "last block of the epoch" in fault else fault
 
-    patch.setattr(following, "_contradiction", contradiction)
+    patch.setattr(follower, "_contradiction", contradiction)
     patch.setattr(log.Log, "closed", property(lambda _: False))
 
 
@@ -250,27 +259,27 @@ def time_test_on_a_last_block_taken_again(patch: pytest.MonkeyPatch) -> None:
         return self.entries[-1]
 
     patch.setattr(log.Log, "take_again", take_again)
-    patch.setattr(following, "_contradiction", lambda *_: None)
+    patch.setattr(follower, "_contradiction", lambda *_: None)
 
 
 @mutant(play(test_epochs.test_a_later_epoch_is_a_hint_and_an_earlier_one_is_silence))
 def terms_of_two_epochs_are_mixed(patch: pytest.MonkeyPatch) -> None:
     """What was said in an old epoch moves the engine of the next one, whose terms begin again."""
-    patch.setattr(core, "epoch_of", lambda message: 1)
+    patch.setattr(engine, "epoch_of", lambda message: 1)
 
 
 @mutant(play(test_epochs.test_the_next_engine_begins_in_term_zero_without_a_certificate_whatever_ended_the_last))  # fmt: skip
 def next_engine_believes_the_old_terms(patch: pytest.MonkeyPatch) -> None:
     """The last certificate's term is taken for one of the new epoch: logs of members that know it and that do not never meet."""
-    honest = core.Raft.__init__
+    honest = engine.Raft.__init__
 
-    def init(self: core.Raft, setup: Any, crypto: Any, restored: Any, *rest: Any) -> None:
+    def init(self: engine.Raft, setup: Any, crypto: Any, restored: Any, *rest: Any) -> None:
         final = restored.final
         if final is not None:
             final = structs.replace(final, epoch=setup.epoch)
         honest(self, setup, crypto, dataclasses.replace(restored, final=final), *rest)
 
-    patch.setattr(core.Raft, "__init__", init)
+    patch.setattr(engine.Raft, "__init__", init)
 
 
 @mutant(play(test_raft_epochs.test_who_was_put_out_while_it_was_down_learns_of_it_though_nobody_speaks_to_it, lab=test_raft_epochs.lab))  # fmt: skip
@@ -309,13 +318,13 @@ def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
 def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
     """What was asked for first arrives last, and the log begins again where the ledger no longer stands (R13; etcd 18055)."""
 
-    def hear(self: core.Raft, event: Any, now_ms: int) -> None:
+    def hear(self: engine.Raft, event: Any, now_ms: int) -> None:
         if isinstance(event, CaughtUp):
             return self._caught_up(event, now_ms)
         return honest(self, event, now_ms)
 
-    honest = core.Raft._dispatch
-    patch.setattr(core.Raft, "_dispatch", hear)
+    honest = engine.Raft._dispatch
+    patch.setattr(engine.Raft, "_dispatch", hear)
 
 
 # -- PBFT --------------------------------------------------------------------------------------------------------------
@@ -324,30 +333,30 @@ def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
 @mutant(scenario("pbft/prepared_poison_stops"))
 def poisoned_tip_does_not_stop(patch: pytest.MonkeyPatch) -> None:
     """f+1 members execute a prepared tip otherwise, and the network goes on without it (P25)."""
-    honest = ordering.on_disagree
+    honest = normal_case.on_disagree
 
     def on_disagree(at: Any, sender: NodeId, said: Any) -> None:
         honest(at, sender, said)
         at.halted = False
         at.out = [each for each in at.out if not getattr(each, "halt", False)]
 
-    patch.setattr(ordering, "on_disagree", on_disagree)
+    patch.setattr(normal_case, "on_disagree", on_disagree)
 
 
 @mutant(scenario("pbft/poison_block"), scenario("pbft/leader_ten_years_ahead"))
 def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
     """PREPARE is for an order, whatever it results in, and whatever its time is (P15, P19)."""
-    honest = ordering.on_validated
+    honest = normal_case.on_validated
 
     def on_validated(at: Any, judged: Any) -> None:
         verdict = ValidationResult.AGREE
         honest(at, type(judged)(judged.view, judged.link, verdict, judged.link))
 
-    patch.setattr(ordering, "on_validated", on_validated)
+    patch.setattr(normal_case, "on_validated", on_validated)
 
 
 @mutant(
-    play(test_judging.test_a_block_above_its_bound_is_refused_and_one_at_it_is_not),
+    play(test_validation.test_a_block_above_its_bound_is_refused_and_one_at_it_is_not),
     seed(test_overfilling.LEADS),
 )
 def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
@@ -360,34 +369,40 @@ def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ledger, "check_block", lenient)
 
 
-@mutant(play(test_fairness.test_a_leader_that_never_serves_one_bank_is_left_and_the_next_one_serves_it))  # fmt: skip
+@mutant(play(test_censorship_detection.test_a_leader_that_never_serves_one_bank_is_left_and_the_next_one_serves_it))  # fmt: skip
 def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
     """A leader fills its blocks with payments of its friends, and nobody minds (P28)."""
-    patch.setattr(fairness.Fairness, "served_by", lambda *_: None)
+    patch.setattr(censorship_detection.Fairness, "served_by", lambda *_: None)
 
 
-@mutant(play(test_fairness.test_what_the_leader_cannot_have_heard_yet_is_not_held_against_it))
+@mutant(
+    play(
+        test_censorship_detection.test_what_the_leader_cannot_have_heard_yet_is_not_held_against_it
+    )
+)
 def a_leader_owes_what_it_never_heard_of(patch: pytest.MonkeyPatch) -> None:
     """Whatever came in here counts, sent on or not: who keeps a payment from the leader alone takes its view (P28)."""
-    honest = fairness.Fairness.sent_on
-    patch.setattr(fairness.Fairness, "sent_on", lambda at, _: honest(at, at.pool.arrived))
+    honest = censorship_detection.Fairness.sent_on
+    patch.setattr(
+        censorship_detection.Fairness, "sent_on", lambda at, _: honest(at, at.pool.arrived)
+    )
 
 
 @mutant(play(test_refuted_share.test_forged_copies_of_one_payment_do_not_hold_it_up))
 def forged_copies_have_the_banks_turn(patch: pytest.MonkeyPatch) -> None:
     """A copy under a stranger's key is taken before the payment, in one block after the other (P28)."""
-    patch.setattr(mempool, "STRANGER", -2)
+    patch.setattr(pool, "STRANGER", -2)
 
 
-@mutant(play(test_machine.test_exactly_the_threshold_of_keys_signs))
+@mutant(play(test_state_machine.test_exactly_the_threshold_of_keys_signs))
 def more_signatures_than_needed(patch: pytest.MonkeyPatch) -> None:
     """One signature too many is as good: a copy without it is ordered first, and the original is a duplicate (L5)."""
-    honest = authority.meets
+    honest = authorization.meets
 
     def meets(account: Any, witnesses: Any) -> bool:
         return honest(account, witnesses[: account.threshold])
 
-    patch.setattr(machine, "meets", meets)
+    patch.setattr(state_machine, "meets", meets)
 
 
 MODULE_MUTANTS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}

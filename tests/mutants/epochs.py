@@ -5,20 +5,20 @@ from typing import Any
 
 import pytest
 
-from tallystick.consensus.api import Setup
-from tallystick.contracts import decisions, machine
-from tallystick.contracts.decisions import Decision
+from tallystick.consensus.engine_api import Setup
+from tallystick.contracts import outcomes, state_machine
+from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 from tallystick.node.core import replica
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.restoring import setup_of
+from tallystick.node.core.recovery import setup_of
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_changing
 from tests.unit.contracts import test_membership
-from tests.unit.core import test_raft_epochs
+from tests.unit.node.core import test_raft_epochs
 
 
 def a_leader_is_put_out() -> None:
@@ -49,16 +49,16 @@ def second_change_before_the_first_counts(patch: pytest.MonkeyPatch) -> None:
     """Two changes begin from the same members, and only the later one is remembered: the sets that follow from either need not share
     a quorum (R1; raft-dev, 2015)."""
     for kind in (ChangeMembers, ActivateSpare):
-        honest = machine._EXECUTED_BY[1][kind]
+        honest = state_machine._EXECUTED_BY[1][kind]
 
         def change(working: WorkingSet, wish: Any, by: Account, honest: Any = honest) -> Decision:
             first, working.membership = working.membership, None
             decision: Decision = honest(working, wish, by)
-            if decision is not decisions.SETTLED:
+            if decision is not outcomes.SETTLED:
                 working.membership = first
             return decision
 
-        patch.setitem(machine._EXECUTED_BY[1], kind, change)
+        patch.setitem(state_machine._EXECUTED_BY[1], kind, change)
 
 
 EPOCHS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 import pytest
 
 from tallystick.network.wire.ids import BodyId, NodeId
-from tallystick.node.core.pool.batches import Batches
-from tallystick.node.core.pool.from_members import MemberIntake
-from tallystick.node.core.step import Step
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.mempool.durable_batches import Batches
+from tallystick.node.core.mempool.peer_intake import MemberIntake
 from tests.mutants.planted import mutant
-from tests.unit.core import test_restart
-from tests.unit.core.pool import test_signing_on_demand as on_demand
+from tests.unit.node.core import test_restart
+from tests.unit.node.core.mempool import test_signing_on_demand as on_demand
 
 
 @mutant(

@@ -7,18 +7,18 @@ import pytest
 from coincurve._libsecp256k1 import ffi, lib  # type: ignore[import-not-found]  # a C module
 from msgspec.structs import replace
 
-from tallystick.contracts import decisions, machine
-from tallystick.contracts.decisions import Decision
+from tallystick.contracts import outcomes, state_machine
+from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.wire import keys
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.events import BodyVerdict, CheckedBody
-from tallystick.node.core.pool.admission import BodyChecker
+from tallystick.node.core.mempool.admission import BodyChecker
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.contracts import test_machine
-from tests.unit.core.pool import test_bad_bodies
-from tests.unit.wire import test_keys
+from tests.unit.contracts import test_state_machine
+from tests.unit.network.wire import test_keys
+from tests.unit.node.core.mempool import test_bad_bodies
 
 
 @mutant(play(test_bad_bodies.test_a_strangers_payment_under_the_same_id_takes_it_from_nobody, lab=test_bad_bodies.lab))  # fmt: skip
@@ -40,7 +40,7 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    play(test_machine.test_a_foreign_key_first_does_not_burn_the_digest_or_the_id, lab=test_machine.place),
+    play(test_state_machine.test_a_foreign_key_first_does_not_burn_the_digest_or_the_id, lab=test_state_machine.place),
     play(test_bad_bodies.test_a_strangers_signature_burns_neither_the_digest_nor_the_id, lab=test_bad_bodies.lab),
 )  # fmt: skip
 def a_wrong_key_takes_the_id(patch: pytest.MonkeyPatch) -> None:
@@ -48,12 +48,12 @@ def a_wrong_key_takes_the_id(patch: pytest.MonkeyPatch) -> None:
 
     def decide(working: WorkingSet, checked: Any, contracts: Any) -> Decision:
         decision = honest(working, checked, contracts)
-        if decision is decisions.WRONG_KEYS:
+        if decision is outcomes.WRONG_KEYS:
             working.taken.setdefault(checked.key, checked.digest)
         return decision
 
-    honest = machine._decide
-    patch.setattr(machine, "_decide", decide)
+    honest = state_machine._decide
+    patch.setattr(state_machine, "_decide", decide)
 
 
 @mutant(play(test_keys.test_the_high_s_twin_of_a_genuine_signature_is_refused))

@@ -7,14 +7,14 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tallystick.network.proofs import verify
+from tallystick.network.proofs import verifier
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.proofs.verdict import EXIT_VERIFIED
-from tallystick.wallet import resolving, retrying
+from tallystick.network.proofs.verification_result import EXIT_VERIFIED
+from tallystick.wallet.submission import outcome_lookup, retry
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
 from tests.pauses import without_pauses
-from tests.unit.proofs import test_verify
+from tests.unit.network.proofs import test_verifier
 from tests.unit.wallet import test_interim
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import World
@@ -40,15 +40,15 @@ def paying(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
 
 @mutant(
     play(
-        test_verify.test_an_interim_outcome_verifies_as_of_its_height_with_an_exit_code_of_its_own,
-        test_verify.QUEUED,
+        test_verifier.test_an_interim_outcome_verifies_as_of_its_height_with_an_exit_code_of_its_own,
+        test_verifier.QUEUED,
         (),
         Status.QUEUED,
     )
 )
 def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
     """Scripts that ask for exit code 0 take a queued payment for a settled one."""
-    patch.setattr(verify, "EXIT_INTERIM", EXIT_VERIFIED)
+    patch.setattr(verifier, "EXIT_INTERIM", EXIT_VERIFIED)
 
 
 @mutant(
@@ -57,7 +57,7 @@ def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
 )
 def wallet_ends_with_an_interim_receipt(patch: pytest.MonkeyPatch) -> None:
     """The receipt verifies, so the wallet returns it as what became of the payment."""
-    for module in (retrying, resolving):
+    for module in (retry, outcome_lookup):
         patch.setattr(module, "Interim", type("Nothing", (), {}))
 
 

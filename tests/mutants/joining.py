@@ -5,22 +5,22 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.proofs.members import MemberSet
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Epoch, NodeId
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BlockOutline, CatchUpMessage
-from tallystick.node.core.sharing.snapshots import STATE_TABLES, Snapshots
-from tallystick.node.upkeep.aside import Aside
-from tallystick.node.upkeep.join import snapshots
-from tallystick.node.upkeep.ports import WritableStore
-from tallystick.node.upkeep.verify.epochs import Epochs
+from tallystick.node.core.sync.snapshot_server import STATE_TABLES, Snapshots
+from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.join import snapshot_import
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.sim import test_upkeep
-from tests.unit.upkeep.join import test_joined, test_joining, test_joining_lies
+from tests.unit.node.maintenance.join import test_joined, test_joining_lies, test_procedure
 
 
 def lying(lie: str) -> Killer:
@@ -52,16 +52,16 @@ def outlines_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
         outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
         return [each for each in outcomes if outline.alone or each.reason not in (100, 101, 102)]
 
-    patch.setattr(snapshots, "check_outline", check_outline)
+    patch.setattr(snapshot_import, "check_outline", check_outline)
 
 
 @mutant(lying("a row is left out"), lying("two rows are swapped"))
 def state_is_not_held_against_its_root(patch: pytest.MonkeyPatch) -> None:
     """Rows that decode are believed: money appears or disappears at whoever joined."""
-    patch.setattr(snapshots, "check_state", lambda *given: b"")
+    patch.setattr(snapshot_import, "check_state", lambda *given: b"")
 
 
-@mutant(found(test_joining.test_the_state_stands_still_while_payments_settle))
+@mutant(found(test_procedure.test_the_state_stands_still_while_payments_settle))
 def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
     """Each table is scanned when its turn comes: accounts of one height beside records of another."""
     honest: Callable[..., CatchUpMessage] = Snapshots._begin

@@ -12,8 +12,8 @@ import pytest
 
 from tests.scenarios.play import Play
 from tests.sim.run import run_seed
-from tests.unit.consensus import test_view_change
-from tests.unit.core.proposals.test_judging import Stage
+from tests.unit.consensus.pbft import test_view_change
+from tests.unit.node.core.proposals.test_validation import Stage
 
 SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
 

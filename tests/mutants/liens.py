@@ -2,25 +2,25 @@
 
 import pytest
 
-from tallystick.contracts import machine, waiting
+from tallystick.contracts import holds, state_machine
 from tallystick.contracts.state import WorkingSet
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.contracts import test_waiting
+from tests.unit.contracts import test_holds
 
 
 @mutant(
     play(
-        test_waiting.test_a_payment_does_not_outlive_the_key_that_signed_it,
-        lab=test_waiting.place,
+        test_holds.test_a_payment_does_not_outlive_the_key_that_signed_it,
+        lab=test_holds.place,
     )
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
     """A payment waits, the payer gets other keys, and what the old one signed is let go all the same."""
-    patch.setattr(waiting, "meets", lambda *_: True)
+    patch.setattr(holds, "meets", lambda *_: True)
 
 
-@mutant(play(test_waiting.test_a_decision_counts_once_and_in_time, lab=test_waiting.place))
+@mutant(play(test_holds.test_a_decision_counts_once_and_in_time, lab=test_holds.place))
 def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
     """A record that the block deleted is read from the parent's state again: a payment is let go and denied in one block."""
 
@@ -32,16 +32,16 @@ def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     play(
-        test_waiting.test_what_waits_lapses_though_the_level_is_raised_meanwhile,
+        test_holds.test_what_waits_lapses_though_the_level_is_raised_meanwhile,
         True,
-        lab=test_waiting.place,
+        lab=test_holds.place,
     )
 )
 def raise_closes_the_window_of_what_waits(patch: pytest.MonkeyPatch) -> None:
     """The block of a raise runs nothing of its level, and closes windows all the same: what stands in them waits for ever."""
-    honest = machine.window_records
+    honest = state_machine.window_records
     patch.setattr(
-        machine,
+        state_machine,
         "window_records",
         lambda state, block, consumed, most, lapsing: honest(
             state, block, consumed, most or 64, lapsing

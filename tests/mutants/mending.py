@@ -10,18 +10,18 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CatchUpMessage
-from tallystick.node.core.sharing.snapshots import Snapshots
-from tallystick.node.upkeep.repair import repairing
-from tallystick.node.upkeep.repair.promises import Promises, promises_of
+from tallystick.node.core.sync.snapshot_server import Snapshots
+from tallystick.node.maintenance.repair import procedure
+from tallystick.node.maintenance.repair.safety_state import Promises, promises_of
 from tests.mutants.joining import found
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_upkeep
-from tests.unit.upkeep.join import test_joining
-from tests.unit.upkeep.repair import test_repair
-from tests.unit.upkeep.stage import grown, stored
+from tests.unit.node.maintenance.join import test_procedure
+from tests.unit.node.maintenance.repair import test_repair
+from tests.unit.node.maintenance.stage import grown, stored
 
 
-@mutant(found(test_joining.test_what_was_executed_and_is_not_final_is_in_no_snapshot))
+@mutant(found(test_procedure.test_what_was_executed_and_is_not_final_is_in_no_snapshot))
 def snapshot_ahead_of_the_log(patch: pytest.MonkeyPatch) -> None:
     """A member gives away the state that it has executed, with blocks that may never be final, under the last certificate."""
     honest = Snapshots._begin
@@ -49,7 +49,7 @@ def repair_forgets(patch: pytest.MonkeyPatch, key: bytes) -> None:
         kept = promises_of(*given)
         return Promises({each: row for each, row in kept.rows.items() if each != key})
 
-    patch.setattr(repairing, "promises_of", forgetful)
+    patch.setattr(procedure, "promises_of", forgetful)
 
 
 def a_disk_is_mended_in_chaos() -> None:

@@ -12,41 +12,43 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.consensus import api
-from tallystick.consensus.accountability import guard, rollback_check
-from tallystick.consensus.api import Restored, ValidateBlock
-from tallystick.consensus.pbft import core, ordering, state, view_change
+from tallystick.consensus import engine_api
+from tallystick.consensus.accountability import double_sign_guard, rollback_detection
+from tallystick.consensus.engine_api import Restored, ValidateBlock
+from tallystick.consensus.pbft import engine as core
+from tallystick.consensus.pbft import normal_case, state, view_change
 from tallystick.consensus.pbft.messages import MESSAGE, Proposal, ViewChange, Vote
-from tallystick.contracts import invariants, machine, membership
+from tallystick.contracts import invariants, membership, state_machine
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.frames import pack
 from tallystick.network.wire.ids import NodeId, View
 from tallystick.network.wire.transactions import Transfer
-from tallystick.node.core import replica, step
+from tallystick.node.core import effect_collector, replica
 from tallystick.node.core.effects import Hearsay
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import Accounts
-from tallystick.node.core.ledger.taken_ids import TakenIds
-from tallystick.node.core.pool import from_clients
-from tallystick.node.core.pool.batches import Batches
-from tallystick.node.core.pool.from_disk import DiskIntake
-from tallystick.node.core.pool.from_members import MemberIntake
-from tallystick.node.core.pool.mempool import Mempool
-from tallystick.node.core.proposals import proposing
-from tallystick.node.core.sharing import catch_up
-from tallystick.node.storage.memory import MemoryStore
+from tallystick.node.core.ledger.used_ids import TakenIds
+from tallystick.node.core.mempool import client_intake
+from tallystick.node.core.mempool.durable_batches import Batches
+from tallystick.node.core.mempool.peer_intake import MemberIntake
+from tallystick.node.core.mempool.pool import Mempool
+from tallystick.node.core.mempool.restart_intake import DiskIntake
+from tallystick.node.core.proposals import block_builder
+from tallystick.node.core.sync import catch_up
+from tallystick.node.storage.memory_store import MemoryStore
 from tests.explorer import test_explorer
 from tests.mutants.killers import play, scenario, seed
 from tests.sim import test_set_back
-from tests.unit.consensus import test_epochs as test_engine_epochs
-from tests.unit.consensus import test_guard, test_normal_case, test_rollback_check, test_view_change
+from tests.unit.consensus.accountability import test_double_sign_guard
+from tests.unit.consensus.pbft import test_epochs as test_engine_epochs
+from tests.unit.consensus.pbft import test_normal_case, test_rollback_detection, test_view_change
 from tests.unit.contracts import test_membership
-from tests.unit.core import test_epochs, test_restart
-from tests.unit.core.ledger import test_accounts
-from tests.unit.core.pool import test_mempool
-from tests.unit.core.proposals import test_early_proposals, test_judging
-from tests.unit.core.sharing import test_catch_up
+from tests.unit.node.core import test_epoch_change, test_restart
+from tests.unit.node.core.ledger import test_accounts
+from tests.unit.node.core.mempool import test_pool
+from tests.unit.node.core.proposals import test_early_proposals, test_validation
+from tests.unit.node.core.sync import test_catch_up
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 Killer = Callable[[], None]
@@ -79,7 +81,7 @@ def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
 @mutant(
     scenario("pbft/machine_snapshot"),
     scenario("raft/machine_snapshot"),
-    play(test_rollback_check.test_a_forgotten_view_change_halts_it),
+    play(test_rollback_detection.test_a_forgotten_view_change_halts_it),
     play(test_restart.test_a_machine_that_was_set_back_halts_before_it_signs, "pbft"),
     play(test_restart.test_a_machine_that_was_set_back_halts_before_it_signs, "raft"),
     play(test_set_back.test_a_machine_that_is_set_back_halts_before_it_signs, "pbft"),
@@ -87,13 +89,13 @@ def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
 )
 def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
     """A machine that was set back, guard and database together, votes from its old memory (P17)."""
-    patch.setattr(rollback_check, "begin", lambda *_: None)
+    patch.setattr(rollback_detection, "begin", lambda *_: None)
 
 
-@mutant(play(test_rollback_check.test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar))  # fmt: skip
+@mutant(play(test_rollback_detection.test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar))  # fmt: skip
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     """One liar stops every member that restarts."""
-    patch.setattr(rollback_check, "is_genuine", lambda *_: True)
+    patch.setattr(rollback_detection, "is_genuine", lambda *_: True)
 
 
 # -- durability --------------------------------------------------------------------------------------------------------
@@ -107,10 +109,12 @@ def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
 def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
     """A vote or an acknowledgement leaves at once (etcd 14370, PySyncObj)."""
 
-    def promise(self: step.Step, channel: Any, payload: bytes, to: NodeId | None = None) -> None:
+    def promise(
+        self: effect_collector.Step, channel: Any, payload: bytes, to: NodeId | None = None
+    ) -> None:
         self.now.append(Hearsay(to, pack(channel, payload)))
 
-    patch.setattr(step.Step, "send_after_sync", promise)
+    patch.setattr(effect_collector.Step, "send_after_sync", promise)
 
 
 @mutant(play(test_view_change.test_what_is_said_again_is_a_promise_again), seed(3))
@@ -134,9 +138,9 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
 
     def carry_out(self: replica.Replica, effect: Any, now_ms: int) -> Any:
         answer = carried_out(self, effect, now_ms)
-        if isinstance(effect, api.SendMessage) and effect.after_sync:
+        if isinstance(effect, engine_api.SendMessage) and effect.after_sync:
             self._step.durable.own.remove(effect.message)
-            return api.MessageReceived(self.me, effect.message)
+            return engine_api.MessageReceived(self.me, effect.message)
         return answer
 
     patch.setattr(replica.Replica, "_carry_out", carry_out)
@@ -155,7 +159,7 @@ def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
     """A batch that is read back and brings nothing new is deleted, whoever else rests on its row."""
     plain = DiskIntake.on_checked
 
-    def from_disk(self: DiskIntake, origin: Any, verdicts: Any, to: step.Step) -> None:
+    def from_disk(self: DiskIntake, origin: Any, verdicts: Any, to: effect_collector.Step) -> None:
         plain(self, origin, verdicts, to)
         pool = self.batches.pool
         waiting = [pool.get(verdict.body_id) for verdict in verdicts]
@@ -186,40 +190,42 @@ def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
     play(
         test_normal_case.test_a_restarted_member_prepares_no_second_block_of_an_equivocating_leader
     ),
-    play(test_guard.test_the_chain_rule_survives_a_restart),
+    play(test_double_sign_guard.test_the_chain_rule_survives_a_restart),
 )
 def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
     """Everything may be signed, and nothing is remembered (CometBFT ADR-056)."""
     test_explorer.guard_not_consulted(patch)
 
 
-@mutant(play(test_guard.test_kinds_and_heights_do_not_stand_in_each_others_way))
+@mutant(play(test_double_sign_guard.test_kinds_and_heights_do_not_stand_in_each_others_way))
 def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
     """'Lower position: refuse' blocks the pipeline: COMMIT(1) after PREPARE(2)."""
-    vacant = guard.Guard._vacant
+    vacant = double_sign_guard.Guard._vacant
 
-    def stricter(self: guard.Guard, kind: int, view: Any, height: Any, link: bytes) -> bool:
+    def stricter(
+        self: double_sign_guard.Guard, kind: int, view: Any, height: Any, link: bytes
+    ) -> bool:
         highest = max((place[1] for place in self._slots), default=0)
         return height >= highest and vacant(self, kind, view, height, link)
 
-    patch.setattr(guard.Guard, "_vacant", stricter)
+    patch.setattr(double_sign_guard.Guard, "_vacant", stricter)
 
 
-@mutant(play(test_guard.test_joining_a_view_by_whatever_message_raises_the_floor))
+@mutant(play(test_double_sign_guard.test_joining_a_view_by_whatever_message_raises_the_floor))
 def joining_a_view_keeps_the_floor(patch: pytest.MonkeyPatch) -> None:
     """A member that joined by a new view may still sign in the old one."""
-    patch.setattr(guard.Guard, "join", lambda *_: None)
+    patch.setattr(double_sign_guard.Guard, "join", lambda *_: None)
 
 
 @mutant(play(test_normal_case.test_votes_of_two_views_never_add_up))
 def votes_of_two_views_add_up(patch: pytest.MonkeyPatch) -> None:
     """Equal votes of views 2 and 3 are pooled into one certificate."""
-    heard = ordering.on_vote
+    heard = normal_case.on_vote
 
     def on_vote(at: state.PbftState, sender: NodeId, vote: Vote) -> None:
         heard(at, sender, replace(vote, view=at.view))
 
-    patch.setattr(ordering, "on_vote", on_vote)
+    patch.setattr(normal_case, "on_vote", on_vote)
     patch.setattr(state.PbftState, "_genuine", lambda *_: True)
 
 
@@ -238,13 +244,13 @@ def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_normal_case.test_prepares_do_not_count_as_commits))
 def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
     """A prepared certificate is taken for a decision: the fast path that breaks the view change."""
-    prepared = ordering._on_prepared
+    prepared = normal_case._on_prepared
 
     def on_prepared(at: state.PbftState, certificate: Certificate) -> None:
         prepared(at, certificate)
-        ordering.on_commit_certificate(at, certificate, 0)
+        normal_case.on_commit_certificate(at, certificate, 0)
 
-    patch.setattr(ordering, "_on_prepared", on_prepared)
+    patch.setattr(normal_case, "_on_prepared", on_prepared)
 
 
 # -- the view change ---------------------------------------------------------------------------------------------------
@@ -299,7 +305,9 @@ def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     """A block that was prepared grows old, and no view can finish it (indy-plenum 1488)."""
     patch.setattr(
-        ordering, "ValidateBlock", lambda view, block, _, age: ValidateBlock(view, block, True, age)
+        normal_case,
+        "ValidateBlock",
+        lambda view, block, _, age: ValidateBlock(view, block, True, age),
     )
 
 
@@ -307,7 +315,7 @@ def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
 def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
     """At view 1,000 a leader may freeze time for hours."""
     patch.setattr(
-        ordering,
+        normal_case,
         "ValidateBlock",
         lambda view, block, fresh, _: ValidateBlock(view, block, fresh, view),
     )
@@ -360,7 +368,7 @@ def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
 
     def propose_early(state: Any, message: Any, to: NodeId | None = None) -> None:
         early = isinstance(message, Proposal)
-        state.out.append(api.SendMessage(MESSAGE.encode(message), to, after_sync=not early))
+        state.out.append(engine_api.SendMessage(MESSAGE.encode(message), to, after_sync=not early))
 
     patch.setattr(state.PbftState, "send_after_sync", propose_early)
 
@@ -391,12 +399,12 @@ def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
 # -- the ledger --------------------------------------------------------------------------------------------------------
 
 
-@mutant(play(test_judging.test_a_block_that_orders_something_again_is_refused), seed(1))
+@mutant(play(test_validation.test_a_block_that_orders_something_again_is_refused), seed(1))
 def exactly_once_off(patch: pytest.MonkeyPatch) -> None:
     """What was ordered is ordered again: the same receipt twice, the money twice."""
-    patch.setattr(machine, "_ordering_fault", lambda *_: None)
-    patch.setattr(proposing.Proposing, "_orderable", lambda self, bodies, *_: bodies)
-    patch.setattr(from_clients, "known_outcome", lambda *_: None)
+    patch.setattr(state_machine, "_ordering_fault", lambda *_: None)
+    patch.setattr(block_builder.Proposing, "_orderable", lambda self, bodies, *_: bodies)
+    patch.setattr(client_intake, "known_outcome", lambda *_: None)
     patch.setattr(
         Batches,
         "unknown",
@@ -414,20 +422,20 @@ def generous(working: WorkingSet, transaction: Transfer, debtor: Account) -> Any
     return decision
 
 
-PLAIN_TRANSFER = machine._EXECUTED_BY[1][Transfer]
+PLAIN_TRANSFER = state_machine._EXECUTED_BY[1][Transfer]
 
 
 @mutant(seed(1))
 def one_cent_too_many(patch: pytest.MonkeyPatch) -> None:
     """Conservation off by one: our own invariant halts the node before it signs."""
-    patch.setitem(machine._EXECUTED_BY[1], Transfer, generous)
+    patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
 
 
 @mutant(seed(1))
 def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
     """The same with the invariant switched off: the simulator's own sums find it."""
-    patch.setitem(machine._EXECUTED_BY[1], Transfer, generous)
-    patch.setattr(machine, "check_supply", lambda *_: None)
+    patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
+    patch.setattr(state_machine, "check_supply", lambda *_: None)
     patch.setattr(invariants, "check_supply", lambda *_: None)
 
 
@@ -447,7 +455,7 @@ def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(catch_up, "root_of", lambda _: Anything())
 
 
-@mutant(play(test_mempool.test_the_first_look_finds_all_that_is_overdue), seed(8))
+@mutant(play(test_pool.test_the_first_look_finds_all_that_is_overdue), seed(8))
 def expired_transactions_stay(patch: pytest.MonkeyPatch) -> None:
     """After a restart the pool is never swept: what is overdue is owed for ever, and views change without end."""
     patch.setattr(Mempool, "expired", lambda *_: [])
@@ -486,11 +494,11 @@ def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(state.PbftState, "closes", lambda *_: False)
 
 
-@mutant(play(test_epochs.test_a_spare_waits_for_its_epoch))
+@mutant(play(test_epoch_change.test_a_spare_waits_for_its_epoch))
 def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
     """A spare takes part as soon as it runs: with its old id the bank has two votes, and quorums do not intersect (P27)."""
 
-    def engine(name: str, setup: api.Setup, *rest: Any) -> api.Engine:
+    def engine(name: str, setup: engine_api.Setup, *rest: Any) -> engine_api.Engine:
         keys = {**setup.vote_keys, setup.me: bytes(32)}
         return core.Pbft(dataclasses.replace(setup, vote_keys=keys), *rest)
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import Denied, NotTaken, WalletError
-from tallystick.wallet.retrying import Tracker
+from tallystick.wallet.submission.retry import Tracker
 from tests.mutants.interim import paying
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.wallet import test_client

@@ -3,16 +3,16 @@
 import pytest
 
 from tallystick.contracts import check_block
-from tallystick.contracts.authority import meets
+from tallystick.contracts.authorization import meets
 from tallystick.contracts.state import BlockInput, StateReader
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import ledger
-from tallystick.node.core.pool.batches import Batches
+from tallystick.node.core.mempool.durable_batches import Batches
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.core import test_key_rotation
+from tests.unit.node.core import test_key_rotation
 
 
 @mutant(

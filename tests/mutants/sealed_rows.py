@@ -8,24 +8,24 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.maintenance import segment_files
+from tallystick.node.storage.bloom_filter import NameFilter
+from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.keyring import Keyring
-from tallystick.node.storage.name_filter import NameFilter
-from tallystick.node.storage.resident import JOURNAL, ResidentTable
-from tallystick.node.storage.row_files import RowFiles
-from tallystick.node.storage.sealed_store import SealedStore
-from tallystick.node.storage.sealing import Names, Opener, Sealer
-from tallystick.node.upkeep import segment_files
+from tallystick.node.storage.page_files import RowFiles
+from tallystick.node.storage.resident_table import JOURNAL, ResidentTable
+from tallystick.node.storage.row_encryption import Names, Opener, Sealer
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, Killer, mutant
-from tests.unit.storage import (
-    test_name_filter,
-    test_rekeying,
-    test_resident,
-    test_row_files,
+from tests.unit.node.maintenance import test_segment_files
+from tests.unit.node.storage import (
+    test_bloom_filter,
+    test_key_rotation,
+    test_page_files,
+    test_resident_table,
     test_sealed,
 )
-from tests.unit.upkeep import test_segment_files
 
 
 def in_a_folder(test: Callable[[Path], None]) -> Killer:
@@ -114,7 +114,7 @@ class _Unbound(Names):
         return [b"" for _ in names]
 
 
-@mutant(in_a_folder(test_rekeying.test_a_rekeying_during_a_write_loses_no_row))
+@mutant(in_a_folder(test_key_rotation.test_a_rekeying_during_a_write_loses_no_row))
 def walk_asks_twice_which_keys_retire(patch: pytest.MonkeyPatch) -> None:
     """A change of keys arrives in the middle of a write: the walk passes over rows under the key in use, then forgets it."""
     honest = SealedStore._walk
@@ -150,7 +150,7 @@ def files_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(segment_files, "AESGCM", nameless)
 
 
-@mutant(in_a_folder(test_name_filter.test_no_row_of_an_earlier_life_is_taken_for_absent))
+@mutant(in_a_folder(test_bloom_filter.test_no_row_of_an_earlier_life_is_taken_for_absent))
 def ids_of_before_the_start_are_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The filter answers before it has read what is on the disk: a payment of yesterday could be ordered once more."""
 
@@ -162,7 +162,7 @@ def ids_of_before_the_start_are_forgotten(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(NameFilter, "lacking", lacking)
 
 
-@mutant(play(test_resident.test_a_row_of_the_journal_stays_until_every_page_holds_it))
+@mutant(play(test_resident_table.test_a_row_of_the_journal_stays_until_every_page_holds_it))
 def journal_is_cut_at_the_newest_page(patch: pytest.MonkeyPatch) -> None:
     """What the page just written holds leaves the journal, which had accounts of other pages as well."""
     honest = ResidentTable._write_page
@@ -175,7 +175,7 @@ def journal_is_cut_at_the_newest_page(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ResidentTable, "_write_page", write_page)
 
 
-@mutant(play(test_row_files.test_a_write_that_never_ended_changes_nothing))
+@mutant(play(test_page_files.test_a_write_that_never_ended_changes_nothing))
 def page_is_written_over_itself(patch: pytest.MonkeyPatch) -> None:
     """A page has one file: a crash before the batch is durable leaves the new page under the old number, or half of it."""
     honest = RowFiles._path

@@ -5,7 +5,7 @@ A row names its mutants.
 
 import pytest
 
-from tallystick.network.wire.faults import InvariantError
+from tallystick.network.wire.errors import InvariantError
 from tests.mutants import accusers, engines, planted
 from tests.mutants.killers import scenario
 from tests.mutants.test_mutants import CASES

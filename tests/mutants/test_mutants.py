@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.network.wire.faults import InvariantError, OperationalError
+from tallystick.network.wire.errors import InvariantError, OperationalError
 from tests.mutants import (
     absences,
     accusers,
@@ -24,7 +24,7 @@ from tests.mutants import (
 from tests.mutants.engines import MUTANTS
 from tests.mutants.planted import Killer, Mutant
 from tests.sim.checkers import Violation
-from tests.unit.raft.owner import Broken
+from tests.unit.consensus.raft.owner import Broken
 
 FOUND = (AssertionError, InvariantError, OperationalError, Violation, Broken, pytest.fail.Exception)
 CASES = [(mutant, killer) for mutant in MUTANTS for killer in mutant.killers]

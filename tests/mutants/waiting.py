@@ -3,16 +3,16 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.consensus import api
-from tallystick.consensus.pbft import ordering, read_index, state, view_change
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.consensus import engine_api
+from tallystick.consensus.pbft import normal_case, read_index, state, view_change
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Height, Link, NodeId
 from tallystick.node.core.messages import BelowSnapshot, Blocks
-from tallystick.node.core.sharing.catch_up import CatchUp
+from tallystick.node.core.sync.catch_up import CatchUp
 from tests.mutants.killers import play, scenario
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.consensus import test_read_index, test_view_change
-from tests.unit.core.sharing import test_catch_up
+from tests.unit.consensus.pbft import test_read_index, test_view_change
+from tests.unit.node.core.sync import test_catch_up
 
 
 @mutant(
@@ -40,15 +40,15 @@ def lock_is_never_released(patch: pytest.MonkeyPatch) -> None:
         locked.setdefault((at.setup.me, certificate.height), certificate.link)
         honest(at, certificate)
 
-    def on_validated(at: state.PbftState, judged: api.BlockValidated) -> None:
+    def on_validated(at: state.PbftState, judged: engine_api.BlockValidated) -> None:
         height = at.blocks[judged.link].height
         if locked.get((at.setup.me, height), judged.link) != judged.link:
-            judged = replace(judged, verdict=api.ValidationResult.REFUSE)
+            judged = replace(judged, verdict=engine_api.ValidationResult.REFUSE)
         honestly_judged(at, judged)
 
-    honest, honestly_judged = ordering._on_prepared, ordering.on_validated
-    patch.setattr(ordering, "_on_prepared", on_prepared)
-    patch.setattr(ordering, "on_validated", on_validated)
+    honest, honestly_judged = normal_case._on_prepared, normal_case.on_validated
+    patch.setattr(normal_case, "_on_prepared", on_prepared)
+    patch.setattr(normal_case, "on_validated", on_validated)
 
 
 @mutant(play(test_read_index.test_a_liar_can_neither_hide_what_is_final_nor_pretend_a_height))
@@ -72,7 +72,7 @@ def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
         heights = list(at.reads[round_].values())
         for height in heights:
             if heights.count(height) > at.faults:
-                at.out.append(api.IndexKnown(round_, height))
+                at.out.append(engine_api.IndexKnown(round_, height))
                 at.reads = {}
                 return
 

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tallystick.contracts import Account, check_block, execute_block
-from tallystick.contracts.aml.windows import BUCKETS, Window
+from tallystick.contracts.aml.rolling_window import BUCKETS, Window
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Transaction, Transfer
 from tests.unit.contracts.ledger import (
     BANK_A,

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from tallystick.consensus.pbft.messages import Proposal, ViewChange
 from tallystick.consensus.pbft.view_change import signed_change, tip_of
-from tallystick.network.proofs.certificates import quorum_of
+from tallystick.network.proofs.quorum_certificates import quorum_of
 from tallystick.network.wire.ids import NodeId, View
-from tests.unit.consensus.table import Table, is_commit
+from tests.unit.consensus.pbft.table import Table, is_commit
 
 MEMBERS = 4
 subsets = st.sets(st.integers(0, MEMBERS - 1))

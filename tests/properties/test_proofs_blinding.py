@@ -7,7 +7,7 @@ from tallystick.contracts.state import account_key
 from tallystick.network.proofs.state_map import blind_of, leaf_hash
 from tallystick.network.proofs.state_proof import STATE_PROOF
 from tallystick.network.wire.digest import ZERO
-from tests.unit.core.lab import Lab
+from tests.unit.node.core.lab import Lab
 
 READER, PAYER, CREDITOR = range(3)
 

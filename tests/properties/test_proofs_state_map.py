@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tallystick.network.proofs.state_map import Layer, StateMap, verify_state
-from tests.unit.proofs.state_maps import BOTH
+from tests.unit.network.proofs.state_maps import BOTH
 
 Contents = dict[bytes, bytes]
 

@@ -8,9 +8,9 @@ from random import Random
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.governed import APPOINTMENT, appointment_key, replaced
+from tallystick.network.proofs.governance_records import APPOINTMENT, appointment_key, replaced
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
-from tallystick.network.wire.reasons import BY_NUMBER
+from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     Appoint,
     Decide,

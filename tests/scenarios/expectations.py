@@ -13,7 +13,7 @@ expect judged A b1 aged|fresh       the last time at which this block's time was
 
 from typing import Any
 
-from tallystick.consensus.raft.core import Raft
+from tallystick.consensus.raft.engine import Raft
 from tests.scenarios.stage import Broken, Member, Stage, hold
 from tests.scenarios.words import ALL, letter
 

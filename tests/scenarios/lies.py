@@ -16,9 +16,9 @@ from tallystick.consensus.pbft.messages import (
     Vote,
     changes_digest,
 )
-from tallystick.network.proofs.certificates import Certificate, CertVote, quorum_of
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, quorum_of
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
-from tallystick.network.wire.signing import (
+from tallystick.network.wire.vote_signing import (
     Phase,
     new_view_message,
     proposal_message,
@@ -26,7 +26,7 @@ from tallystick.network.wire.signing import (
 )
 from tests.scenarios.stage import Broken, Stage, hold
 from tests.scenarios.words import ALL
-from tests.unit.consensus.table import CHAIN, Keys, signed_vote
+from tests.unit.consensus.pbft.table import CHAIN, Keys, signed_vote
 
 Archive = list[tuple[NodeId, NodeId | None, bytes]]
 EPOCH = Epoch(0)

@@ -29,7 +29,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tallystick.consensus.api import ValidateBlock, ValidationResult
+from tallystick.consensus.engine_api import ValidateBlock, ValidationResult
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import expectations, lies
 from tests.scenarios.stage import ROUNDS_MAX, Answer, Broken, Stage, Wire, hold

@@ -1,17 +1,17 @@
 """Whose payments wait at whom, for plays about fairness: the real pool and the real count of unfair blocks at each member.
 
 A leader takes what its pool gives it, unless it is a censor, which serves one bank only. Whoever counts is not the engine
-(`node.core.proposals.fairness`); what the engine makes of it is what a play shows.
+(`node.core.proposals.censorship_detection`); what the engine makes of it is what a play shows.
 """
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Block, Engine, Event
+from tallystick.consensus.engine_api import Block, Engine, Event
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.pool.mempool import Mempool, WaitingTransaction
-from tallystick.node.core.proposals.fairness import Fairness
-from tests.unit.core.proposals.test_fairness import bodies
+from tallystick.node.core.mempool.pool import Mempool, WaitingTransaction
+from tallystick.node.core.proposals.censorship_detection import Fairness
+from tests.unit.node.core.proposals.test_censorship_detection import bodies
 
 ROOM, WORK = 10, 1_000
 """Of a block: what a play hands in fits."""

@@ -1,4 +1,4 @@
-"""Engine cores on a stage: `consensus.api` alone, for both engines, with disks, wires, a small ledger each, and a witness.
+"""Engine cores on a stage: `consensus.engine_api` alone, for both engines, with disks, wires, a small ledger each, and a witness.
 
 Every step of an engine is durable at once, unless its member's disk is slow: then steps wait for `sync`, and a crash loses what
 did not come to it. A message waits on its wire until a play delivers or drops it. Members on the stage are held to the
@@ -8,11 +8,11 @@ specification (`tests/spec`) with every statement, and to agreement with every f
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from tallystick.consensus.accountability.rollback_check import (
+from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
 )
-from tallystick.consensus.api import (
+from tallystick.consensus.engine_api import (
     Anomaly,
     Behind,
     Block,
@@ -46,13 +46,13 @@ from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.raft import Raft, jitter_of
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.state import Tuning
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tests.scenarios.members import Member
 from tests.scenarios.pools import Pools
 from tests.spec import pbft_witness, raft_witness
-from tests.unit.consensus.table import CHAIN, GENESIS, Keys, describe, keys_of, make_block
-from tests.unit.raft.owner import Broken, Disk, Step, Wire, hold
+from tests.unit.consensus.pbft.table import CHAIN, GENESIS, Keys, describe, keys_of, make_block
+from tests.unit.consensus.raft.owner import Broken, Disk, Step, Wire, hold
 
 TIMING = Timing(view_timeout_ms=100, view_timeout_ms_max=800, idle_block_ms=5_000)
 ROUNDS_MAX = 300

@@ -2,17 +2,17 @@
 
 from collections.abc import Mapping
 
-from tallystick.consensus.accountability.rollback_check import (
+from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
     Statement,
 )
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
-from tallystick.network.proofs.certificates import Certificate
-from tallystick.network.proofs.evidence import Kind
+from tallystick.network.proofs.equivocation import Kind
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Link
-from tests.unit.consensus.table import describe
+from tests.unit.consensus.pbft.table import describe
 
 Names = Mapping[Link, str]
 ALL = "ABCDEFGHI"

@@ -14,15 +14,15 @@ from typing import Any, Self, TypeVar
 
 from coincurve import PrivateKey
 
+from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, Plan, found
 from tallystick.network.wire.genesis import Parameters, account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.node.api.parts import Network
-from tallystick.node.cli.founding.founding import USUAL_PARAMETERS, Plan, found
-from tallystick.node.compose import Composed, compose_node, compose_observer
+from tallystick.node.api.dependencies import Network
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.wallet import keystore
+from tallystick.wallet.keys import keystore
 from tests.security.bad_inputs import Target, witness_of
 from tests.security.edge import Edge
 

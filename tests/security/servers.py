@@ -12,27 +12,27 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.server import ApiServer
-from tallystick.node.books.api.app import HANDLERS, make_books_app
-from tallystick.node.books.api.routes import ROUTES
-from tallystick.node.books.api.viewers import viewer_of
-from tallystick.node.books.database import open_database
-from tallystick.node.books.ethereum import server as web3
-from tallystick.node.books.ethereum.answering import Answering
-from tallystick.node.books.ethereum.route import ETHEREUM, ethereum_handlers
-from tallystick.node.books.pages import TokenSignIn, add_pages
-from tallystick.node.fraud import door as fraud
-from tallystick.node.fraud.progress import Progress as FraudProgress
-from tallystick.node.iso.api import ApiParts, make_iso_app
-from tallystick.node.relay import watching as relay
-from tallystick.node.relay.relaying import Progress as RelayProgress
+from tallystick.server.http.https_server import ApiServer
+from tallystick.services.books.api.app import HANDLERS, make_books_app
+from tallystick.services.books.api.routes import ROUTES
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.database import open_database
+from tallystick.services.books.ethereum import server as web3
+from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
+from tallystick.services.books.web import TokenSignIn, add_pages
+from tallystick.services.fraud import http as fraud
+from tallystick.services.fraud.health import Progress as FraudProgress
+from tallystick.services.iso.api import ApiParts, make_iso_app
+from tallystick.services.relay import health as relay
+from tallystick.services.relay.publisher import Progress as RelayProgress
 from tests.books.ledgers import ALDER, CEDAR
 from tests.books.noticed import noticed_town
 from tests.books.stage import BooksStage
 from tests.books.visitor import SECRET
 from tests.security.edge import Edge
 from tests.security.stage import OWN, THIRD, Stage
-from tests.unit.iso.hub.stage import Hub
+from tests.unit.services.iso.gateway.stage import Hub
 
 GATEWAY_SUBJECT = "alder-gateway"
 

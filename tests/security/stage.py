@@ -24,14 +24,14 @@ from joserfc.jwk import ECKey, OKPKey
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
-from tallystick.consensus.stalls import Phase, Waiting
+from tallystick.consensus.stall_status import Phase, Waiting
 from tallystick.contracts.deadlines import ordering_fault
 from tallystick.contracts.state import Account
-from tallystick.network.proofs.absence import AbsenceProof
-from tallystick.network.proofs.certificates import Certificate, CertVote
 from tallystick.network.proofs.checkpoints import Checkpoint, CheckpointDocument, Statement
-from tallystick.network.proofs.evidence_file import EvidenceFile
-from tallystick.network.proofs.notes import Note, NoteLine
+from tallystick.network.proofs.equivocation_file import EvidenceFile
+from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WindowsMark, window_key
+from tallystick.network.proofs.non_inclusion import AbsenceProof
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import (
     BUNDLE,
     OUTCOME,
@@ -42,29 +42,29 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     Status,
 )
-from tallystick.network.proofs.records import ProvenRecord
+from tallystick.network.proofs.signed_notes import Note, NoteLine
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.windows import WINDOWS_KEY, WindowsMark, window_key
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.blocks import Header, Result
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, NodeId, ParticipantId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Ready, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, encode, kind_of
-from tallystick.node.api import bounds
 from tallystick.node.api.app import make_app
-from tallystick.node.api.credentials import Credentials
+from tallystick.node.api.dependencies import ApiParts, Network
 from tallystick.node.api.metrics import Meters, NodeGauges
-from tallystick.node.api.parts import ApiParts, Network
-from tallystick.node.api.quotas import Quotas
 from tallystick.node.api.routes import ROUTES, observer_routes
-from tallystick.node.api.server import ApiServer
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BadBody, Wait
-from tallystick.node.core.pool.admission import BodyChecker
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.server import bounds
+from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.ratelimit.quotas import Quotas
 from tests.security.edge import Edge
-from tests.unit.wire import examples
+from tests.unit.network.wire import examples
 
 NOW_MS = 1_700_000_000_000
 EXPIRES_S = NOW_MS // 1000 + 3_600

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.wallet.cli.journal import Journal
-from tallystick.wallet.core.signed import unseal
+from tallystick.wallet.cli.payment_file.journal import Journal
+from tallystick.wallet.core.signed_transaction import unseal
 from tests.security.bad_inputs import good
 from tests.security.real_node import RealNetwork
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "api.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/node-api.md"
 
 
 def test_the_commands_of_the_page_work_as_written(tmp_path: Path) -> None:

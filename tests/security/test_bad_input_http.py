@@ -16,15 +16,15 @@ import pytest
 from msgspec import msgpack
 
 from tallystick.network.proofs.receipts import BUNDLE
-from tallystick.network.wire.faults import OperationalError, Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
-from tallystick.node.api import bounds
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
+from tallystick.server import bounds
 from tests.security.bad_inputs import Case, Target, all_cases, good, judge
 from tests.security.stage import NETWORK, NOW_MS, OTHER, OWN, Stage, refused, transfer_of
-from tests.unit.wire import examples
+from tests.unit.network.wire import examples
 
 MSGPACK = "application/msgpack"
 

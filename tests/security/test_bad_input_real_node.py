@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 from msgspec import msgpack
 
-from tallystick.network.proofs.document import receipt_from_document
+from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.receipts import BUNDLE, receipt_of
-from tallystick.network.proofs.verify import verify_receipt
+from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
 from tests.security.bad_inputs import all_cases, good, judge_all, reason_of
 from tests.security.real_node import RealNetwork

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tallystick.node.books.api.routes import ROUTES
+from tallystick.services.books.api.routes import ROUTES
 from tests.books.ledgers import Everyday, everyday
 from tests.books.stage import BooksStage
 from tests.security.edge import Reply
@@ -86,7 +86,7 @@ def test_odd_parameters_get_an_answer_of_ours(
     name: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("tallystick.node.books.api.watching.WAIT_S", 0.01)
+    monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
     path = PATHS[name].format(
         account=day.bob.account.hex(), id="ab" * 32, place="14-0", commitment="cd" * 32
     )
@@ -117,7 +117,7 @@ def test_odd_paths_get_an_answer_of_ours(
 def test_an_odd_last_event_id_is_told_before_a_stream_begins(
     stage: BooksStage, value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallystick.node.books.api.watching.WAIT_S", 0.01)
+    monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
     if not value.isprintable() or not value.isascii():
         return  # no client can send it in a header
     headers = {"Last-Event-ID": value}

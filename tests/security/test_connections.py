@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from tallystick.node.api import bounds
+from tallystick.server import bounds
 from tests.security.edge import Reply
 from tests.security.stage import Stage
 

@@ -13,8 +13,8 @@ import trustme
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import load_pem_x509_certificate
 
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.api.credentials import Credentials
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.http.credential_store import Credentials
 from tests.issuing import FakeIssuer
 from tests.security.stage import NETWORK, Issuer, Stage, principal_entry
 

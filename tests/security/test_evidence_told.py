@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.proofs.evidence_file import convict, evidence_from_bytes
+from tallystick.network.proofs.equivocation_file import convict, evidence_from_bytes
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.node.api import bounds
+from tallystick.server import bounds
 from tests.security.stage import Stage
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "formats.json").read_text())

@@ -5,11 +5,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tallystick.network.proofs.document import receipt_to_document
+from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.receipts import BUNDLE, receipt_of, without_findings
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.effects import Answer
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
+from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.security.stage import OWN, Stage
 from tests.unit.wallet.test_second_receipts import raised
 

@@ -13,9 +13,9 @@ import pytest
 from joserfc.jwk import ECKey, OKPKey, RSAKey
 from joserfc.jws import JWSRegistry
 
-from tallystick.network.wire.faults import Refused
-from tallystick.node.api.key_sets import load_jwks
-from tallystick.node.api.tokens import Tokens, verified_payload
+from tallystick.network.wire.errors import Refused
+from tallystick.server.auth.jwks import load_jwks
+from tallystick.server.auth.tokens import Tokens, verified_payload
 from tests.security.stage import EXPIRES_S, NOW_MS
 
 EC, OKP, RSA = (

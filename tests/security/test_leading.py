@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import structlog
 
-from tallystick.contracts.levels import LEVELS, NEWEST, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST, meaning_of
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tests.security.stage import OWN, Stage
 

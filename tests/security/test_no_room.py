@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from msgspec import msgpack
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
 from tests.security.edge import Reply
 from tests.security.stage import OTHER, OWN, Stage, refused, transfer_of

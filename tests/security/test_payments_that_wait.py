@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tests.security.stage import OTHER, OWN, Stage, payment_of
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 import pytest
 from msgspec import structs
 
-from tallystick.network.proofs.document import receipt_from_document
-from tallystick.network.proofs.verify import verify_receipt
-from tallystick.node.books.api.events import Followed, told
-from tallystick.node.books.api.viewers import viewer_of
-from tallystick.node.books.places import Place
-from tallystick.node.books.seeing import Viewer
+from tallystick.network.proofs.json_format import receipt_from_document
+from tallystick.network.proofs.verifier import verify_receipt
+from tallystick.services.books.api.events import Followed, told
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
 from tests.books.stage import BooksStage
 from tests.books.waiting import people_decide

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.node.api import bounds
-from tallystick.node.api.submitting import JSON, MSGPACK
+from tallystick.node.api.submission import JSON, MSGPACK
+from tallystick.server import bounds
 from tests.security.stage import OTHER, OWN, Stage, transfer_of
 
 LARGEST = bounds.BODY_BYTES_MAX

@@ -8,8 +8,9 @@ from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import BodyId, Epoch, NodeId, View
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.events import PeerFrame, PeerUp, Tick, Wait
-from tallystick.node.core.follower import Follower
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, block_of
+from tallystick.node.core.mempool.peer_quota import AHEAD_MS
+from tallystick.node.core.mempool.pool import PEER_WAITING_MAX
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
     AskBlocks,
@@ -18,12 +19,11 @@ from tallystick.node.core.messages import (
     Forward,
     GiveBodies,
 )
-from tallystick.node.core.pool.allowance import AHEAD_MS
-from tallystick.node.core.pool.mempool import PEER_WAITING_MAX
-from tallystick.node.core.proposals.judging import HEARSAY_MAX, UNCOMMITTED_MAX
-from tallystick.node.core.sharing.serving import serve
-from tallystick.node.storage.memory import MemoryStore
-from tests.unit.core.lab import Lab
+from tallystick.node.core.observer_replica import Follower
+from tallystick.node.core.proposals.validation import HEARSAY_MAX, UNCOMMITTED_MAX
+from tallystick.node.core.sync.block_server import serve
+from tallystick.node.storage.memory_store import MemoryStore
+from tests.unit.node.core.lab import Lab
 
 HOSTILE, OBSERVER = 3, 1_000
 

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.transport import links
-from tallystick.node.runtime.supervisor import OPEN_FILES_WANTED
+from tallystick.network.transport import peer_connections
+from tallystick.server.process.supervisor import OPEN_FILES_WANTED
 from tests.security.test_tls_between_nodes import Stage
 
 _RAISE = """
 import resource, sys
 hard = int(sys.argv[1])
 resource.setrlimit(resource.RLIMIT_NOFILE, (min(256, hard), hard))
-from tallystick.node.runtime.supervisor import raise_open_files
+from tallystick.server.process.supervisor import raise_open_files
 raise_open_files()
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 """
@@ -44,7 +44,7 @@ def test_a_node_takes_as_many_open_files_as_it_wants_or_may(hard: int) -> None:
 async def test_a_stranger_who_says_nothing_to_the_peer_port_is_soon_gone(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(links, "HANDSHAKE_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(peer_connections, "HANDSHAKE_SECONDS_MAX", 0.2)
     node, _ = await stage.start(2, (1,))
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
     async with asyncio.timeout(120):

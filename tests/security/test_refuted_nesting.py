@@ -7,18 +7,25 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tallystick.wallet import answers, keystore
-from tallystick.wallet.answers import OPENINGS_MAX, StatusAnswer, SubmitAnswer, read_bulk, read_json
-from tallystick.wallet.endpoints import HttpAnswer
 from tallystick.wallet.errors import BadKeystore, Untrusted
+from tallystick.wallet.keys import keystore
+from tallystick.wallet.transport import responses
+from tallystick.wallet.transport.endpoints import HttpAnswer
+from tallystick.wallet.transport.responses import (
+    OPENINGS_MAX,
+    StatusAnswer,
+    SubmitAnswer,
+    read_bulk,
+    read_json,
+)
 
 _RAISED = """
 import sys
 from pathlib import Path
-from tallystick.wallet.answers import SubmitAnswer, problem_of, read_bulk, read_json
-from tallystick.wallet.endpoints import HttpAnswer
+from tallystick.wallet.transport.responses import SubmitAnswer, problem_of, read_bulk, read_json
+from tallystick.wallet.transport.endpoints import HttpAnswer
 from tallystick.wallet.errors import BadKeystore, Untrusted
-from tallystick.wallet.keystore import load
+from tallystick.wallet.keys.keystore import load
 sys.setrecursionlimit(1_000_000)  # what an app's libraries may do
 deep = 400_000
 receipt = HttpAnswer("n", 200, "application/json", b'{"results":[{"state":"final","receipt":{"a":' + b"[" * deep)
@@ -95,4 +102,4 @@ def test_a_bulk_answer_is_closed_so_that_nothing_unknown_is_skipped() -> None:
 def test_answers_still_ignore_fields_that_a_newer_node_says() -> None:
     with pytest.raises(Untrusted, match="missing required"):
         read_json(_answer(b'{"news":[1]}'), StatusAnswer)
-    assert answers.read_json(_answer(b'{"results":[],"news":1}'), SubmitAnswer).results == ()
+    assert responses.read_json(_answer(b'{"results":[],"news":1}'), SubmitAnswer).results == ()

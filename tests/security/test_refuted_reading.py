@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tests.security.stage import NETWORK, OWN, Stage
-from tests.unit.core.lab import Lab
+from tests.unit.node.core.lab import Lab
 
 PAYER, THIRD = 0, 2
 

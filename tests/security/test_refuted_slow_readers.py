@@ -9,9 +9,9 @@ from ssl import SSLSocket
 
 import pytest
 
-from tallystick.node.api import bounds
 from tallystick.node.api.backup import BACKING_UP
-from tallystick.node.api.parts import PARTS
+from tallystick.node.api.dependencies import PARTS
+from tallystick.server import bounds
 from tests.security.stage import FakeLedger, Stage
 
 LARGE = 16 * 1024 * 1024

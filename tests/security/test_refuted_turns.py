@@ -9,9 +9,9 @@ import pytest
 
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.transactions.codec import body_id
-from tallystick.node.api import bounds
-from tallystick.node.api.submitting import MSGPACK, STATES
+from tallystick.node.api.submission import MSGPACK, STATES
 from tallystick.node.core.effects import Answer
+from tallystick.server import bounds
 from tests.security.stage import OTHER, OWN, FakeLedger, Stage, transfer_of
 
 BLOCKS = 20

@@ -8,14 +8,14 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.build import parse_id
 from tallystick.wallet.core.outcomes import Pending, Received, Rejected, Settled
+from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import NotTaken, OutcomeUnknown, Untrusted
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.wallet.transport.network_file import NetworkFile
 from tests.pauses import without_pauses
 from tests.unit.wallet.fake_node import (
     FakeNode,

@@ -11,14 +11,14 @@ import pytest
 from aiohttp import web
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.faults import InvariantError
+from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.app import HANDLERS, make_app
 from tallystick.node.api.routes import ROUTES, observer_routes
-from tallystick.node.api.server import ApiServer
+from tallystick.server.http.https_server import ApiServer
 from tests.security.stage import NOW_MS, OTHER, OWN, THIRD, Stage, transfer_of
 
 
@@ -216,7 +216,7 @@ def test_a_client_that_speaks_an_older_tls_is_refused(member: Stage) -> None:
 def test_metrics_open_on_loopback_only_when_the_configuration_says_so(tmp_path: Path) -> None:
     from dataclasses import replace
 
-    from tallystick.node.api.access import Gate
+    from tallystick.server.http.access_control import Gate
 
     stage = Stage(tmp_path)
     parts = replace(stage.parts, gate=Gate(None, {}, metrics_open_on_loopback=True))

@@ -15,10 +15,10 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tallystick.network.wire.faults import Refused
-from tallystick.node.api.tokens import Scope
-from tallystick.node.books.pages.sessions import FORM, SESSION
-from tallystick.node.books.pages.visits import SHARED
+from tallystick.network.wire.errors import Refused
+from tallystick.server.auth.tokens import Scope
+from tallystick.services.books.web.request_context import SHARED
+from tallystick.services.books.web.sessions import FORM, SESSION
 from tests.security.servers import GATEWAY_SUBJECT, Server, all_servers
 from tests.security.stage import NOW_MS
 

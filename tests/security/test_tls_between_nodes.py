@@ -17,8 +17,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from structlog.testing import capture_logs
 
-from tallystick.network.budgets import GARBAGE_MAX
-from tallystick.network.session import (
+from tallystick.network.handshake import (
     PROTOCOL_VERSION,
     Hello,
     Refusal,
@@ -26,10 +25,11 @@ from tallystick.network.session import (
     role_of,
     session_message,
 )
-from tallystick.network.transport.links import Links, Listen, Peer
+from tallystick.network.peer_rate_limits import GARBAGE_MAX
+from tallystick.network.transport.peer_connections import Links, Listen, Peer
 from tallystick.network.transport.tls import Identity, dialing_context, make_identity, spki_hash
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel, pack, pack_many, unpack_many
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.runtime.clock import WallClock

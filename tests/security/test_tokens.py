@@ -10,11 +10,11 @@ import pytest
 from joserfc import jws, jwt
 from joserfc.jwk import ECKey
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.node.api import bounds
-from tallystick.node.api.key_sets import load_jwks
-from tallystick.node.api.tokens import Scope, Tokens
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server import bounds
+from tallystick.server.auth.jwks import load_jwks
+from tallystick.server.auth.tokens import Scope, Tokens
 from tests.security.stage import EXPIRES_S, NETWORK, NOW_MS, Clock, Issuer, Stage
 
 ISSUER = Issuer()

@@ -9,12 +9,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tallystick.node.api import bounds
 from tallystick.node.api.app import make_app
-from tallystick.node.api.following import WAITING
+from tallystick.node.api.block_feed import WAITING
 from tallystick.node.api.routes import ROUTES
-from tallystick.node.api.server import ApiServer
-from tallystick.node.runtime.arrivals import Arrivals
+from tallystick.node.runtime.block_waiters import Arrivals
+from tallystick.server import bounds
+from tallystick.server.http.https_server import ApiServer
 from tests.security.edge import Reply
 from tests.security.stage import Stage
 

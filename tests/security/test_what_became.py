@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.outcomes import became
+from tallystick.node.api.outcome_summary import became
 from tests.security.stage import OTHER, OWN, Stage, transfer_of
 
 NO_MONEY = RejectReason.INSUFFICIENT_FUNDS

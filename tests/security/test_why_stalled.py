@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tallystick.consensus.stalls import Phase, Waiting
+from tallystick.consensus.stall_status import Phase, Waiting
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.api.operating import missing_for_ready
-from tallystick.node.api.stalls import explained
+from tallystick.node.api.diagnostics import explained
+from tallystick.node.api.status_handlers import missing_for_ready
 from tests.security.stage import NOW_MS, Stage
 
 STUCK = Waiting(

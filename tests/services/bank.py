@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp import web
 
 from localnet.network import trusting
-from tallystick.node.books.api.answering import HEIGHT_HEADER
+from tallystick.services.books.api.etag_responses import HEIGHT_HEADER
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 

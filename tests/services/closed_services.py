@@ -18,7 +18,7 @@ CLONE, WORK, ETC = Path(sys.argv[1]), Path("/srv/banks"), Path("/etc/tallystick"
 sys.path[:0] = [str(CLONE), str(CLONE / "scripts")]
 
 from localnet.network import LocalNetwork  # noqa: E402
-from tallystick.wallet.signers import LocalSigner  # noqa: E402
+from tallystick.wallet.keys.signers import LocalSigner  # noqa: E402
 from tests.e2e.first_member import loopback  # noqa: E402
 
 os.environ["PATH"] = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"

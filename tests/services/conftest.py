@@ -11,7 +11,7 @@ from tempfile import mkdtemp
 
 import pytest
 
-from servers.keeping import Kept
+from servers.server_folder import Kept
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 import demo
-import services
-from demos.back_end import SERVICES
+import local_services
+from demos.backend import SERVICES
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PAGE = ROOT / "docs" / "operating" / "back-end.md"
+PAGE = ROOT / "docs/operations/external-services.md"
 
 
 @pytest.mark.timeout(900)
@@ -39,4 +39,4 @@ def test_the_manual_says_what_stops_without_each_service() -> None:
     named = {"keycloak": "token issuer", "postgres": "postgresql"}
     for service in SERVICES:
         assert any(named.get(service, service) in row for row in dead), service
-    assert set(services.SERVERS) <= set(SERVICES)
+    assert set(local_services.SERVERS) <= set(SERVICES)

@@ -20,13 +20,13 @@ from localnet.bulk_client import keystore_signer
 from localnet.network import BOOKS, LocalNetwork, tallystick, wait_until
 from servers import haproxy, nginx
 from servers.haproxy import Balancer
-from servers.keeping import Kept
 from servers.nginx import Pages
+from servers.server_folder import Kept
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.errors import NotTaken
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 
 PAYERS = 4
 

@@ -16,9 +16,9 @@ import pytest
 from packaging.utils import canonicalize_name
 
 from tallystick.testing import RunningNetwork, free_base_port, running_network
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.services.extras import Installation, build_wheel, declared, lower_bound
-from tests.unit.iso20022.samples import document
+from tests.unit.network.iso20022.samples import document
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +113,7 @@ def iso(installed: Installation, _: RunningNetwork) -> None:
 def cache(installed: Installation, _: RunningNetwork) -> None:
     installed.python(
         "from pathlib import Path\n"
-        "from tallystick.node.api.redis_address import redis_address\n"
+        "from tallystick.server.ratelimit.redis_address import redis_address\n"
         "redis_address('redis://127.0.0.1:1', Path()).client()\n"
     )
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.node.cli.installing.placing import HIDDEN
+from tallystick.cli.systemd.installer import HIDDEN
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 ALONE = """

@@ -20,19 +20,19 @@ import pytest
 
 from localnet.network import wait_until
 from servers.kafka import Broker, start_broker
-from servers.keeping import Kept
+from servers.server_folder import Kept
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.node.books.database import open_database
-from tallystick.node.books.places import Place, place_from
-from tallystick.node.books.snapshot import Books
-from tallystick.node.books.writing.blocks import BlockWriter
-from tallystick.node.books.writing.generations import begin_books
-from tallystick.node.relay.next_events import Wanted, events_after
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.database import open_database
+from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.relay.event_reader import Wanted, events_after
 from tallystick.testing import free_base_port
 from tests.books.ledgers import Town, random_town
 from tests.books.process import ended, started
 
-MANUAL = Path(__file__).parents[2] / "docs" / "events.md"
+MANUAL = Path(__file__).parents[2] / "docs/guides/kafka.md"
 BLOCKS = 120
 Start = Callable[..., subprocess.Popen[str]]
 

@@ -12,12 +12,12 @@ from playwright.sync_api import sync_playwright
 
 from localnet.network import BOOKS, LocalNetwork, wait_until
 from servers import keycloak
-from servers.keeping import Kept, install
-from servers.keycloak_people import code, sign_in
+from servers.keycloak_login import code, sign_in
 from servers.keycloak_realms import SignOn, add_network
+from servers.server_folder import Kept, install
 from tallystick import AppToken, Wallet
 from tallystick.testing import free_base_port
-from tallystick.wallet.core.build import Terms
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied
 
 BANK = "bank-a"

@@ -14,14 +14,14 @@ from sqlalchemy import Connection, inspect, select
 
 from localnet.network import wait_until
 from servers import patroni
-from servers.keeping import Kept
 from servers.patroni import Trio
-from tallystick.node.books.config import load_config
-from tallystick.node.books.database import Database, SqliteDatabase, open_database
-from tallystick.node.books.following.follower import follow
-from tallystick.node.books.kept.tables import REFERENCES
-from tallystick.node.books.tables import GENERATIONS, tables_of
-from tallystick.node.sql.postgres_hosts import connect
+from servers.server_folder import Kept
+from tallystick.services.books.config import load_config
+from tallystick.services.books.database import Database, SqliteDatabase, open_database
+from tallystick.services.books.store.tables import REFERENCES
+from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.books.tables import GENERATIONS, tables_of
+from tallystick.services.db.postgres_hosts import connect
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.books.process import BooksProcess
 from tests.services.bank import QUIET_S, Bank

@@ -6,7 +6,7 @@ import pytest
 
 from localnet.network import wait_until
 from servers import postgres
-from servers.keeping import Kept
+from servers.server_folder import Kept
 from tallystick.testing import free_base_port
 
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, free_ports, wait_until
-from servers.keeping import Kept
 from servers.prometheus import Pair, start_pair
+from servers.server_folder import Kept
+from tallystick.cli.bootstrap.tokens import issue, load_issuer
 from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis_hash
-from tallystick.node.api.tokens import Scope
-from tallystick.node.cli.founding.tokens import issue, load_issuer
+from tallystick.server.auth.tokens import Scope
 
 DAY_S = 86_400
 

@@ -14,20 +14,20 @@ from prometheus_client import CollectorRegistry
 from demos.cache_contents import balances_in
 from localnet.network import wait_until
 from servers import redis_server
-from servers.keeping import Kept
 from servers.redis_server import Server
-from tallystick.network.wire.faults import Refused
-from tallystick.node.api.quotas import Quotas
-from tallystick.node.api.redis_address import RedisAddress, redis_address
-from tallystick.node.api.shared_limits import LEASE_S, Leases, RedisCounter
-from tallystick.node.books.asking import Wanted, balances, history
-from tallystick.node.books.caching.memory import Memory
-from tallystick.node.books.caching.meters import CacheMeters
-from tallystick.node.books.caching.opening import seal_of
-from tallystick.node.books.caching.shared import SharedEntries
-from tallystick.node.books.database import open_database
-from tallystick.node.books.seeing import Viewer
-from tallystick.node.books.snapshot import Books
+from servers.server_folder import Kept
+from tallystick.network.wire.errors import Refused
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.redis_address import RedisAddress, redis_address
+from tallystick.server.ratelimit.redis_quotas import LEASE_S, Leases, RedisCounter
+from tallystick.services.books.cache.factory import seal_of
+from tallystick.services.books.cache.local_cache import Memory
+from tallystick.services.books.cache.metrics import CacheMeters
+from tallystick.services.books.cache.redis_cache import SharedEntries
+from tallystick.services.books.database import open_database
+from tallystick.services.books.queries import Wanted, balances, history
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.visibility import Viewer
 from tallystick.testing import free_base_port
 from tests.books.ledgers import ALDER, BIRCH, Holder, Town, filled_books
 

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from tallystick.network.wire.ids import BodyId, NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effects import DiskBatch, Effects
 from tallystick.node.core.events import BadBody, BodyVerdict, Event, Tick
 from tallystick.node.runtime.disk_writer import Written
-from tallystick.node.runtime.driver import Driver
+from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.runtime.signature_workers import CheckCounters
 from tallystick.node.runtime.telemetry import Telemetry
-from tallystick.node.runtime.verifiers import CheckCounters
 from tests.shell.virtual_time import VirtualLoop
 
 Script = Callable[[Event, int], Effects]

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.wire.faults import InvariantError, OperationalError, Refused
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.network.wire.ids import BodyId, NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effects import (
     Answer,
     CheckBodies,
@@ -32,8 +32,8 @@ from tallystick.node.core.events import (
     Tick,
     Wait,
 )
-from tallystick.node.runtime.driver import LAST_WORD_SECONDS, SUBMISSIONS_MAX
-from tallystick.node.runtime.verifiers import SLICE
+from tallystick.node.runtime.event_loop import LAST_WORD_SECONDS, SUBMISSIONS_MAX
+from tallystick.node.runtime.signature_workers import SLICE
 from tests.shell.stage import Shell, frames, silent, ticking
 from tests.shell.virtual_time import START_MS, play
 

@@ -12,7 +12,7 @@ import structlog
 
 from tallystick.node.core.effects import DiskBatch, Effects, Halt, Promise, TraceEvent
 from tallystick.node.runtime import telemetry
-from tallystick.node.runtime.log_output import LogOutput
+from tallystick.server.process.log_writer import LogOutput
 from tests.shell.stage import Shell, frames
 from tests.shell.test_driver import A
 from tests.shell.virtual_time import play

@@ -13,13 +13,13 @@ from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import Proposal, Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import AppendEntries
-from tallystick.network.proofs.certificates import faults_of
+from tallystick.network.proofs.quorum_certificates import faults_of
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import Epoch, NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry, SpareEntry, count_fault
-from tallystick.network.wire.signing import Phase, vote_message
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
+from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.block_data import describe
 from tallystick.node.core.replica import Replica

@@ -20,7 +20,7 @@ from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.transactions import Transaction, Witness
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.core.events import BodyVerdict, CheckedBody
-from tallystick.node.core.pool.admission import BodyChecker
+from tallystick.node.core.mempool.admission import BodyChecker
 
 
 class VoteKeys:

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from random import Random
 
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.horizon import whole_from
-from tallystick.node.upkeep.verify.damaged import final_of, highest
+from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.maintenance.verify.checked_reads import final_of, highest
 from tests.sim.disk import SimStore
 from tests.sim.hosts import OBSERVER, Host
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from random import Random
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.effects import DiskBatch, Outgoing
 from tallystick.node.storage.guard_file import SLOT_BYTES, newest_slot, slot_of
-from tallystick.node.storage.memory import MemoryGuard, MemoryStore
+from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.sim.plan import HOLES
 
 BEFORE = ("before the batch", "torn batch", HOLES)

@@ -10,11 +10,11 @@ from typing import Any
 
 from structlog.testing import capture_logs
 
-from tallystick.network.transport.wire_link import PeerSink
+from tallystick.network.transport.connection import PeerSink
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effects import Effects, Hearsay, TraceEvent
 from tallystick.node.core.events import Event, PeerDown, PeerFrame, PeerUp
-from tallystick.node.upkeep.peers import PeerLinks
+from tallystick.node.maintenance.peer_client import PeerLinks
 from tests.sim.loop import Loop
 
 Work = Callable[[Callable[[], PeerLinks]], Awaitable[Any]]
@@ -22,7 +22,7 @@ Work = Callable[[Callable[[], PeerLinks]], Awaitable[Any]]
 
 
 class SimLinks:
-    """`node.upkeep.peers.PeerLinks`: peers come and go before anybody listens, too."""
+    """`node.maintenance.peer_client.PeerLinks`: peers come and go before anybody listens, too."""
 
     def __init__(self) -> None:
         self.sent: list[Hearsay] = []

@@ -1,4 +1,4 @@
-"""A host's data folder as upkeep sees it (`node.upkeep.ports.Folder`): the ledger in use, and what is made beside it.
+"""A host's data folder as upkeep sees it (`node.maintenance.ports.Folder`): the ledger in use, and what is made beside it.
 
 Every change is one step of the disk, which may fail before or after it, or lose its power there.
 """
@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from pathlib import Path
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tests.sim.disk import Disk, SimStore
 
 LEDGER = "ledger"
 
 
 class HeldStore:
-    """A database in the hand of one process (`node.upkeep.ports.WritableStore`)."""
+    """A database in the hand of one process (`node.maintenance.ports.WritableStore`)."""
 
     def __init__(self, disk: Disk, store: SimStore) -> None:
         self._disk, self._store = disk, store

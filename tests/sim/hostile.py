@@ -23,14 +23,14 @@ from tallystick.consensus.pbft.messages import (
     Vote,
     epoch_of,
 )
-from tallystick.network.proofs.certificates import Certificate, CertVote
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.frames import Channel, pack, unpack
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
-from tallystick.network.wire.signing import (
+from tallystick.network.wire.vote_signing import (
     Phase,
     new_view_message,
     proposal_message,
@@ -39,6 +39,7 @@ from tallystick.network.wire.signing import (
 )
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData
+from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.messages import (
     BODY_MESSAGE,
     CATCH_UP_MESSAGE,
@@ -52,7 +53,6 @@ from tallystick.node.core.messages import (
     StateChunk,
     StateGone,
 )
-from tallystick.node.core.pool.mempool import Mempool
 from tallystick.node.core.replica import Replica
 from tests.sim.crypto import VoteKeys
 

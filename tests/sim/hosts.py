@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import Event
-from tallystick.node.core.follower import Follower
+from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.replica import Replica
 from tallystick.node.runtime.clock import WallClock
 from tests.sim.clock import Clock

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from hashlib import blake2b
 from random import Random
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, body_ids
 from tallystick.node.core.effects import (
     Answer,
@@ -43,10 +43,10 @@ from tallystick.node.core.events import (
     Tick,
     Wait,
 )
-from tallystick.node.core.follower import Follower
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.pool.admission import BodyChecker
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
 from tallystick.node.core.replica import Replica
 from tallystick.node.runtime.clock import WallClock

@@ -13,7 +13,12 @@ from typing import Literal
 
 from msgspec.structs import replace as with_fields
 
-from tallystick.network.proofs.certificates import crashes_of, faults_of, majority_of, quorum_of
+from tallystick.network.proofs.quorum_certificates import (
+    crashes_of,
+    faults_of,
+    majority_of,
+    quorum_of,
+)
 from tallystick.network.wire.genesis import Parameters
 from tests.sim import upkeep
 from tests.sim.changes import MemberChange, drawn

@@ -6,12 +6,12 @@ They take a raise for garbage, halt at its block, and come back upgraded some ti
 from functools import partial
 from random import Random
 
-from tallystick.contracts.levels import LEVEL, LEVEL_KEY, LEVELS, LevelRecord, meaning_of
-from tallystick.contracts.raising import ready_wanted
-from tallystick.network.proofs.members import MemberSet
+from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, LEVELS, LevelRecord, meaning_of
+from tallystick.contracts.upgrade import ready_wanted
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.signing import ready_message
 from tallystick.network.wire.transactions import RaiseLevel, Ready
+from tallystick.network.wire.vote_signing import ready_message
 from tallystick.node.core.events import Wait
 from tallystick.node.core.replica import Replica
 from tests.sim.crypto import Purse

@@ -11,20 +11,20 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs import verify
+from tallystick.network.proofs import verifier
 from tallystick.network.proofs.receipts import BUNDLE, Outcome, Receipt, receipt_of
-from tallystick.network.wire.faults import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import BodyId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import HandOver, Wait
-from tallystick.node.core.follower import Follower
 from tallystick.node.core.ledger import accounts
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
+from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.sim import scoring, waiting
 from tests.sim.changing import Changing
 from tests.sim.checkers import Violation, hold
@@ -331,7 +331,7 @@ class Play:
         world, model = self.world, self.world.chain.model
         places = sorted((*model.bodies.values(), *model.ended.values()))
         hosts = [host for host in world.honest if host.core is not None]
-        with patch.object(verify, "verify_vote", world.keys.verify):
+        with patch.object(verifier, "verify_vote", world.keys.verify):
             for _ in range(min(RECEIPTS_SAMPLED, len(places))):
                 host, (height, index) = self.draw.choice(hosts), self.draw.choice(places)
                 self._receipt_verifies(host, height, index)
@@ -345,7 +345,7 @@ class Play:
         raws = [raw for _, raw in sorted(world.clients.raws.items())]
         lost = [raw for raw in raws if body_id(raw) not in world.chain.model.bodies]
         asked = lost[:ABSENCES_ASKED] + raws[:RECEIPTS_SAMPLED]
-        with patch.object(verify, "verify_vote", world.keys.verify):
+        with patch.object(verifier, "verify_vote", world.keys.verify):
             for host in world.honest:
                 if host.core is not None:
                     check_absences(
@@ -374,10 +374,10 @@ class Play:
                 raise Violation("I3", f"{host.name} shows block {height}, which it has not")
             return
         receipt = self._receipt_of(host.name, host.core.ledger, host.core.reader, height, index)
-        verdict = verify.verify_receipt(receipt, self.world.genesis)
+        verdict = verifier.verify_receipt(receipt, self.world.genesis)
         hold(verdict.ok, "I11", f"the receipt of {height}/{index} does not verify: {verdict}")
         outcome = replace(receipt.outcome, reason=receipt.outcome.reason ^ 1)
-        forged = verify.verify_receipt(replace(receipt, outcome=outcome), self.world.genesis)
+        forged = verifier.verify_receipt(replace(receipt, outcome=outcome), self.world.genesis)
         hold(not forged.ok, "I11", "a receipt with another reason verifies")
 
     def _is_level(self, core: Replica | Follower, height: int) -> bool:

@@ -11,7 +11,7 @@ from random import Random
 from msgspec.structs import replace
 
 from tallystick.contracts import BlockResult
-from tallystick.network.proofs.governed import (
+from tallystick.network.proofs.governance_records import (
     LIMITS,
     ROLE,
     RULES_KEY,
@@ -27,7 +27,7 @@ from tallystick.network.proofs.governed import (
 )
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import Genesis, account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import (

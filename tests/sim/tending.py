@@ -11,22 +11,22 @@ from shutil import rmtree
 from tempfile import mkdtemp
 from weakref import finalize
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.events import Forget
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.horizon import whole_from
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.pruning_boundary import whole_from
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sharing.outlines import is_whole
-from tallystick.node.upkeep.aside import Aside
-from tallystick.node.upkeep.join.joining import Joined, join_in
-from tallystick.node.upkeep.peers import PeerAnswers, PeerBlocks, PeerLinks
-from tallystick.node.upkeep.prune.archive import Archive
-from tallystick.node.upkeep.prune.pruning import Pruned, next_piece, next_windows
-from tallystick.node.upkeep.prune.putting_back import put_back
-from tallystick.node.upkeep.repair.repairing import Node, Repaired, repair_in
-from tallystick.node.upkeep.verify.damaged import final_of
-from tallystick.node.upkeep.verify.findings import silent
+from tallystick.node.core.sync.block_outlines import is_whole
+from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.join.procedure import Joined, join_in
+from tallystick.node.maintenance.peer_client import PeerAnswers, PeerBlocks, PeerLinks
+from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.prune.pruner import Pruned, next_piece, next_windows
+from tallystick.node.maintenance.prune.unarchive import put_back
+from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair_in
+from tallystick.node.maintenance.verify.checked_reads import final_of
+from tallystick.node.maintenance.verify.findings import silent
 from tests.sim.checkers import Violation, hold
 from tests.sim.damage import damage, height_of, keepers
 from tests.sim.disk import Copy, PowerLost, SimStore
@@ -133,7 +133,7 @@ class Tending:
         return not self._rotten or self._mendable((), host)
 
     def _prune(self) -> None:
-        """One piece, as a running node does it (`node.upkeep.prune.live_pruning`). The others keep theirs, for whoever is behind."""
+        """One piece, as a running node does it (`node.maintenance.prune.online_pruner`). The others keep theirs, for whoever is behind."""
         host = self.draw.choice((self.world.hosts[0], *self.world.by_node[OBSERVER]))
         late_ms = self._let_go(host) if self._may_prune(host) else 0
         wait_ms = 1 + self.draw.randrange(2 * self.upkeep.prunes_every_ms)

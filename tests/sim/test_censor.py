@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace as changed
 
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.pool.mempool import Mempool
+from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.replica import Replica
 from tests.more import first_of
 from tests.sim.plan import Plan, plan_of

@@ -8,16 +8,16 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import replace as with_fields
 
-from tallystick.consensus.accountability.guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import RequestVote
-from tallystick.network.proofs.certificates import Certificate, CertVote
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
-from tallystick.network.wire.signing import Phase, vote_message
+from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tests.sim.changes import AROUND, KINDS, NEWCOMERS
 from tests.sim.checkers import Violation

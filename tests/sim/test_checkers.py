@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tallystick.consensus.accountability.guard import GUARD_RECORD, Guard
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, Guard
 from tallystick.consensus.raft.elections import vote_statement
 from tallystick.consensus.raft.messages import (
     MESSAGE,
@@ -23,7 +23,7 @@ from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.replica import Replica
-from tallystick.node.storage.memory import MemoryGuard
+from tallystick.node.storage.memory_store import MemoryGuard
 from tests.sim.checkers import Violation
 from tests.sim.checkers.ballots import Ballots
 from tests.sim.clock import Clock

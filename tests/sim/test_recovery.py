@@ -10,8 +10,8 @@ from functools import partial
 
 import pytest
 
-from tallystick.consensus.pbft.synchronizer import Synchronizer
-from tallystick.consensus.raft.election_clock import ElectionClock
+from tallystick.consensus.pbft.view_timer import Synchronizer
+from tallystick.consensus.raft.election_timer import ElectionClock
 from tallystick.network.wire.genesis import Parameters
 from tests.more import first_of
 from tests.sim.changes import MemberChange

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
-from tallystick.contracts import scoring, waiting
+from tallystick.contracts import fraud_score, holds
 from tallystick.contracts.roles import holder_of
 from tallystick.contracts.state import WorkingSet
-from tallystick.network.proofs.waiting import ATTESTED_RECORD, AttestedRecord, attested_key
+from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
 from tallystick.network.wire.transactions import Subject
 from tests.sim.plan import SCORING_FROM, Engine
 from tests.sim.run import run_seed
@@ -54,7 +54,7 @@ def for_ever(working: WorkingSet, _: Subject, payment: bytes) -> AttestedRecord 
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("module", "name", "planted"),
-    [(scoring, "attested", for_ever), (scoring, "attested", lambda *_: None), (waiting, "ATTESTS", b"?")],
+    [(fraud_score, "attested", for_ever), (fraud_score, "attested", lambda *_: None), (holds, "ATTESTS", b"?")],
     ids=["counts for ever", "is never read", "is never dropped"],
 )  # fmt: skip
 def test_a_statement_that_is_treated_wrongly_is_found(

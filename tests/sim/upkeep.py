@@ -11,10 +11,10 @@ from random import Random
 from unittest.mock import patch
 
 from tallystick.network.wire import bounds
-from tallystick.node.core.sharing import outlines, snapshots
-from tallystick.node.upkeep import peers
-from tallystick.node.upkeep.join import fetching
-from tallystick.node.upkeep.prune import pruning
+from tallystick.node.core.sync import block_outlines, snapshot_server
+from tallystick.node.maintenance import peer_client
+from tallystick.node.maintenance.join import snapshot_download
+from tallystick.node.maintenance.prune import pruner
 
 DIES_AFTER = (None, None, 0, 1, 2, 3, 5, 8, 13)
 """The power fails after so many durable changes of a process of upkeep; None: it does not."""
@@ -38,15 +38,15 @@ class Pace:
         with ExitStack() as stack:
             for module, name, value in (
                 (bounds, "STATE_CHUNK_BYTES", self.state_chunk_bytes),
-                (outlines, "RUN_READ_BYTES", self.outlines_bytes),
-                (snapshots, "READ_BYTES_PER_MS", self.read_bytes_per_ms),
-                (snapshots, "STATES_MAX", self.states_max),
-                (snapshots, "IDLE_MS", self.state_idle_ms),
-                (fetching, "WAITED_MS_MAX", 2_000),
-                (pruning, "SEGMENT_BYTES", 5_000),
-                (pruning, "STEP_ROWS", 5),
-                (peers, "PATIENCE_SECONDS", self.patience_ms / 1_000),
-                (peers, "GATHER_SECONDS", self.patience_ms / 5_000),
+                (block_outlines, "RUN_READ_BYTES", self.outlines_bytes),
+                (snapshot_server, "READ_BYTES_PER_MS", self.read_bytes_per_ms),
+                (snapshot_server, "STATES_MAX", self.states_max),
+                (snapshot_server, "IDLE_MS", self.state_idle_ms),
+                (snapshot_download, "WAITED_MS_MAX", 2_000),
+                (pruner, "SEGMENT_BYTES", 5_000),
+                (pruner, "STEP_ROWS", 5),
+                (peer_client, "PATIENCE_SECONDS", self.patience_ms / 1_000),
+                (peer_client, "GATHER_SECONDS", self.patience_ms / 5_000),
             ):
                 stack.enter_context(patch.object(module, name, value))
             yield

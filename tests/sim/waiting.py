@@ -12,11 +12,11 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from tallystick.contracts import BlockResult, first_state, machine
-from tallystick.contracts.levels import LEVELS
-from tallystick.contracts.raising import records_of
+from tallystick.contracts import BlockResult, first_state, state_machine
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.network.proofs.governed import (
+from tallystick.contracts.upgrade import records_of
+from tallystick.network.proofs.governance_records import (
     LIMITS,
     RULES_KEY,
     AppointmentRecord,
@@ -25,7 +25,7 @@ from tallystick.network.proofs.governed import (
     replaced,
 )
 from tallystick.network.proofs.receipts import Outcome, Status
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import (
     Appoint,
@@ -35,7 +35,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
     TwoAbove,
 )
-from tallystick.node.core.ledger import ledger, loading
+from tallystick.node.core.ledger import ledger, state_loader
 from tests.deciding import money_of
 from tests.sim.plan import BANKS
 from tests.sim.workload import Payer, Workload
@@ -65,12 +65,12 @@ def founded(genesis: Genesis) -> BlockResult:
 def at_level_3(first: Callable[[Genesis], BlockResult] = founded) -> ExitStack:
     """While this is open, networks are founded at level 3 by `first`, and there is a level 4, which brings nothing."""
     following = replace(LEVELS[LEVEL], number=LEVEL + 1)
-    kinds = machine._EXECUTED_BY[LEVEL]
+    kinds = state_machine._EXECUTED_BY[LEVEL]
     stack = ExitStack()
     stack.enter_context(patch.object(ledger, "first_state", first))
-    stack.enter_context(patch.object(loading, "NEWEST", LEVEL + 1))
+    stack.enter_context(patch.object(state_loader, "NEWEST", LEVEL + 1))
     stack.enter_context(patch.dict(LEVELS, {LEVEL + 1: following}))
-    stack.enter_context(patch.dict(machine._EXECUTED_BY, {LEVEL + 1: kinds}))
+    stack.enter_context(patch.dict(state_machine._EXECUTED_BY, {LEVEL + 1: kinds}))
     return stack
 
 

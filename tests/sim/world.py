@@ -1,7 +1,7 @@
 """The kernel's world and everything that may go wrong in it: what the nemesis does to processes, disks, clocks and cuts."""
 
-from tallystick.consensus.accountability.guard import GUARD_RECORD
-from tallystick.network.wire.faults import OperationalError
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import PeerDown, PeerUp
 from tallystick.node.core.ledger import schema

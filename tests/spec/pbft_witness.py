@@ -8,11 +8,11 @@ durable at its signer, whether a crash kept it from leaving or not. Not here: wh
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Block
+from tallystick.consensus.engine_api import Block
 from tallystick.consensus.pbft.messages import MESSAGE, Decided, NewView, Proposal, ViewChange, Vote
-from tallystick.network.proofs.certificates import Certificate as Shown
-from tallystick.network.proofs.certificates import quorum_of
-from tallystick.network.wire.signing import Phase
+from tallystick.network.proofs.quorum_certificates import Certificate as Shown
+from tallystick.network.proofs.quorum_certificates import quorum_of
+from tallystick.network.wire.vote_signing import Phase
 from tests.spec.pbft_spec import NONE, Certificate, Link, Place, Rules, rank
 
 

@@ -7,7 +7,7 @@ it left or not. Engines compact their logs, so below what is final only the cert
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from tallystick.consensus.api import Block
+from tallystick.consensus.engine_api import Block
 from tallystick.consensus.raft.messages import (
     MESSAGE,
     AppendAck,

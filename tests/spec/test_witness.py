@@ -5,13 +5,13 @@ import pytest
 from tallystick.consensus.pbft.messages import MESSAGE, Message, ViewChange, Vote
 from tallystick.consensus.raft import messages as raft
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
-from tallystick.network.wire.signing import Phase
+from tallystick.network.wire.vote_signing import Phase
 from tests.sim.checkers.votes import Votes
 from tests.sim.plan import plan_of
 from tests.sim.run import Play
 from tests.spec import raft_witness
 from tests.spec.pbft_witness import NotAllowed, Witness
-from tests.unit.consensus.table import GENESIS, describe, make_block, signed_vote
+from tests.unit.consensus.pbft.table import GENESIS, describe, make_block, signed_vote
 
 ONE, OTHER = make_block(1, GENESIS, "one"), make_block(1, GENESIS, "other")
 TWO = make_block(2, ONE.link, "two")

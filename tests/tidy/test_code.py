@@ -11,7 +11,18 @@ import grimp
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PACKAGES = ("consensus", "contracts", "network", "node", "wallet", "tallystick")
+PACKAGES = (
+    "cli",
+    "common",
+    "consensus",
+    "contracts",
+    "network",
+    "node",
+    "server",
+    "services",
+    "wallet",
+    "tallystick",
+)
 PURE = (
     "consensus",
     "contracts",
@@ -19,6 +30,7 @@ PURE = (
     "network/proofs",
     "node/core",
     "wallet/core",
+    "wallet/tabular",
 )
 LINES_MAX = 480
 """A longer file has two jobs. Docstrings are not counted, so documenting code costs nothing."""
@@ -175,7 +187,7 @@ def test_the_face_is_lazy() -> None:
 
 
 def test_a_node_process_never_loads_a_web3_library() -> None:
-    loaded = loaded_by("import tallystick.node.compose")
+    loaded = loaded_by("import tallystick.node.composition")
     assert not loaded & {"eth_account", "web3", "py_ecc", "tallystick.wallet"}
 
 

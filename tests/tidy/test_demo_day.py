@@ -4,23 +4,23 @@ import random
 from collections import Counter
 from pathlib import Path
 
-import demos.books
 import demos.day
+import demos.expected_balances
 
 FILE = Path(demos.day.__file__).with_name("day.csv")
 
 
-def rows() -> tuple[list[demos.books.Row], list[demos.books.Row]]:
+def rows() -> tuple[list[demos.expected_balances.Row], list[demos.expected_balances.Row]]:
     """(the morning's issues, the day's payments)."""
-    lines = list(demos.books.read(FILE))
+    lines = list(demos.expected_balances.read(FILE))
     return (
-        [row for row in lines if row.payer == demos.books.ISSUER],
-        [row for row in lines if row.payer != demos.books.ISSUER],
+        [row for row in lines if row.payer == demos.expected_balances.ISSUER],
+        [row for row in lines if row.payer != demos.expected_balances.ISSUER],
     )
 
 
-def books(lines: list[demos.books.Row]) -> demos.books.Books:
-    return demos.books.add_up(lines, demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
+def books(lines: list[demos.expected_balances.Row]) -> demos.expected_balances.Books:
+    return demos.expected_balances.add_up(lines, demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
 
 
 def test_the_shipped_file_is_what_the_generator_writes(tmp_path: Path) -> None:
@@ -66,11 +66,11 @@ def test_no_balance_is_negative_and_supply_is_conserved() -> None:
 
 
 def test_amounts_are_read_as_text() -> None:
-    assert demos.books.minor("0.29") == 29
-    assert demos.books.minor("90071992547409.93") == 9_007_199_254_740_993
+    assert demos.expected_balances.minor("0.29") == 29
+    assert demos.expected_balances.minor("90071992547409.93") == 9_007_199_254_740_993
     for wrong in ("1", "1.2", "1.234", "-1.00", "1,00", "1e2.00", ""):
         try:
-            demos.books.minor(wrong)
+            demos.expected_balances.minor(wrong)
         except ValueError:
             continue
         raise AssertionError(f"{wrong!r} was read")

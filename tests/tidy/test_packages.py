@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tallystick.network import installing
+from tallystick.common import install_hint
 from tests.tidy.test_tree import ROOT, texts
 
 _COMMAND = re.compile(r"(?:pipx?3?|uv) (?:install|add|tool install)\b([^\n`]*)")
@@ -59,8 +59,8 @@ def test_messages_name_the_address_that_this_copy_came_from(
         '{"url": "https://git.bank.example/t.git", "vcs_info": {"vcs": "git", "requested_revision": "v1"}}': "git+https://git.bank.example/t.git@v1",
         '{"url": "file:///opt/t.whl", "archive_info": {}}': "file:///opt/t.whl",
         '{"url": "file:///opt/t", "vcs_info": {"vcs": "git"}}': "git+file://localhost/opt/t",
-        None: installing.UNKNOWN,
+        None: install_hint.UNKNOWN,
     }
     for text, source in told.items():
         monkeypatch.setattr("importlib.metadata.distribution", lambda _, text=text: Installed(text))
-        assert installing.pip_install("books") == f'pip install "tallystick[books] @ {source}"'
+        assert install_hint.pip_install("books") == f'pip install "tallystick[books] @ {source}"'

@@ -15,5 +15,5 @@ def test_the_services_that_read_the_books_include_their_requirements() -> None:
 
 
 def test_the_installation_page_lists_every_extra() -> None:
-    page = (ROOT / "docs" / "installing.md").read_text()
+    page = (ROOT / "docs/operations/install.md").read_text()
     assert [extra for extra in declared() if extra and f"\n| `{extra}` |" not in page] == []

@@ -8,7 +8,17 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PACKAGES = ("consensus", "contracts", "network", "node", "wallet")
+PACKAGES = (
+    "cli",
+    "common",
+    "consensus",
+    "contracts",
+    "network",
+    "node",
+    "server",
+    "services",
+    "wallet",
+)
 TEXT = {
     ".py",
     ".pyi",
@@ -48,21 +58,17 @@ def test_every_package_is_a_relative_link_under_the_one_import_name() -> None:
         assert (link / "__init__.py").is_file()
 
 
-def test_every_room_of_the_network_and_the_node_has_a_floor() -> None:
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"][
-        "contracts"
-    ]
-    named = " ".join(str(contract) for contract in contracts)
-    rooms = [f"tallystick.network.{room}" for room in ("wire", "proofs", "transport")]
-    rooms += [f"tallystick.{name}" for name in ("consensus", "contracts")]
-    rooms += [f"tallystick.wallet.{room}" for room in ("core", "client")]
-    assert [room for room in rooms if room not in named] == []
-    floors = next(c for c in contracts if c.get("exhaustive"))["layers"]
-    words = {word.strip("() ") for layer in floors for word in layer.split("|")}
-    folders = {path.parent.name for path in (ROOT / "node").glob("*/__init__.py")}
-    assert folders <= words, f"rooms without a floor: {folders - words}"
-    known = {"wire", "proofs", "transport", "ethereum", "iso20022"}
-    assert {path.parent.name for path in (ROOT / "network").glob("*/__init__.py")} <= known
+def test_every_package_has_an_exhaustive_layer_contract() -> None:
+    """A new subpackage fails `lint-imports` until it is given a layer."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
+    covered = {
+        container
+        for contract in settings["contracts"]
+        if contract.get("exhaustive")
+        for container in contract["containers"]
+    }
+    layered = ("network", "node", "server", "services", "wallet")
+    assert covered >= {"tallystick", *(f"tallystick.{name}" for name in layered)}
 
 
 def test_every_folder_with_code_is_a_package() -> None:
@@ -116,7 +122,7 @@ def test_every_document_that_a_newcomer_looks_for_is_there() -> None:
         "SECURITY.md",
         "THREAT_MODEL.md",
         "LICENSE",
-        "docs/formats.md",
+        "docs/reference/wire-formats.md",
     )
     assert [name for name in names if not (ROOT / name).is_file()] == []
     for package in ("consensus", "contracts", "network", "node", "wallet"):

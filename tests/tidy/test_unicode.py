@@ -1,6 +1,6 @@
 """What is signed, hashed or judged asks nothing of Python's Unicode tables: they grow, and members run different releases.
 
-`tallystick.network.wire.text` answers such questions from a table of its own. What this check cannot see is `int(text)`, which reads
+`tallystick.network.wire.text_checks` answers such questions from a table of its own. What this check cannot see is `int(text)`, which reads
 every script's digits: callers match `[0-9]` first.
 """
 
@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 JUDGES = ("network/wire", "network/proofs", "contracts")
-OUR_TABLE = "network/wire/text.py"
+OUR_TABLE = "network/wire/text_checks.py"
 
 ALWAYS = frozenset({
     "isprintable", "isalnum", "isalpha", "isdigit", "isdecimal", "isnumeric", "isspace", "isupper", "islower", "istitle",

@@ -1,6 +1,6 @@
 """The verifiers stay what they promise: one short file of Python that leans on evidence alone, and a second one that keeps up.
 
-The second verifier (`docs/verifier`) is run by the long tests only, where node is. A struct or a reason that it does not know is
+The second verifier (`js`) is run by the long tests only, where node is. A struct or a reason that it does not know is
 found here, in every run, so that who changes a format changes both.
 """
 
@@ -14,17 +14,17 @@ from typing import Any
 
 from msgspec import Struct
 
-from tallystick.network.proofs import certificates, receipts, state_proof
-from tallystick.network.proofs.absence import Absence, AbsenceProof, Neighbour
-from tallystick.network.proofs.records import ProvenRecord
+from tallystick.network.proofs import quorum_certificates, receipts, state_proof
+from tallystick.network.proofs.expiry_windows import ClosedWindow, WindowsMark
+from tallystick.network.proofs.non_inclusion import Absence, AbsenceProof, Neighbour
 from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.proofs.windows import ClosedWindow, WindowsMark
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import blocks, genesis, membership, transactions
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-VERIFIER = ROOT / "network" / "proofs" / "verify.py"
-SECOND = ROOT / "docs" / "verifier"
+VERIFIER = ROOT / "network/proofs/verifier.py"
+SECOND = ROOT / "js"
 ALLOWED = ("tallystick.network.wire", "tallystick.network.proofs")
 LIBRARIES = {"msgspec", "coincurve", "cryptography", "nacl", "sha3", "py_arkworks_bls12381"}
 """The encoding, secp256k1, Ed25519 and Keccak; BLS12-381 is the genesis document's alone."""
@@ -100,7 +100,7 @@ def structs() -> dict[str, type[Struct]]:
         if isinstance(type_, type) and issubclass(type_, Struct):
             found[renamed.get(type_.__name__, type_.__name__)] = type_
 
-    for module in (certificates, receipts, blocks, genesis, membership, transactions):
+    for module in (quorum_certificates, receipts, blocks, genesis, membership, transactions):
         for value in vars(module).values():
             take(value)
     for type_ in (Absence, AbsenceProof, Neighbour, ProvenRecord, StateProof, state_proof.Step, ClosedWindow, WindowsMark):  # fmt: skip

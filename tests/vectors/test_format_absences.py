@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tallystick.network.proofs.absence import ABSENCE, verify_absence
-from tallystick.network.proofs.document import absence_from_bytes
+from tallystick.network.proofs.json_format import absence_from_bytes
+from tallystick.network.proofs.non_inclusion import ABSENCE, verify_absence
 from tallystick.network.wire.genesis import genesis_from_json
 from tests.vectors.test_formats import PUBLISHED, Reader, root_by_size, tagged
 

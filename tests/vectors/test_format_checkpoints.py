@@ -21,8 +21,8 @@ from tallystick.network.proofs.checkpoints import (
     document_to_bytes,
     verify_checkpoint,
 )
-from tallystick.network.proofs.members import MemberSet
-from tallystick.network.proofs.notes import parse_note, parse_vkey, verify_lines
+from tallystick.network.proofs.signed_notes import parse_note, parse_vkey, verify_lines
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.genesis import genesis_from_json
 
 PUBLISHED: dict[str, Any] = msgspec.json.decode(formats.VECTORS.read_bytes())

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tallystick.network.proofs.statement import verify_statement
 from tallystick.network.proofs.statement_file import STATEMENT, statement_from_bytes
+from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import genesis_from_json
 from tests.vectors.test_formats import PUBLISHED, Reader, tagged
 

@@ -1,6 +1,6 @@
 """The published formats: code, page and file agree, and a reader who has only the page can verify a receipt.
 
-The second half imports nothing of ours. It is written from `docs/formats.md` with hashlib, a plain msgpack reader, public
+The second half imports nothing of ours. It is written from `docs/reference/wire-formats.md` with hashlib, a plain msgpack reader, public
 secp256k1 and Ed25519 libraries and eth-account, so that the page cannot be wrong without a failure here.
 """
 
@@ -22,11 +22,11 @@ from eth_account.messages import encode_typed_data
 from eth_utils.crypto import keccak
 
 import formats
-from tallystick.network.proofs.document import receipt_from_bytes
+from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.receipts import RECEIPT
-from tallystick.network.proofs.records import record_from_bytes, verify_record
-from tallystick.network.proofs.verify import verify_receipt
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.state_records import record_from_bytes, verify_record
+from tallystick.network.proofs.verifier import verify_receipt
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json, validate_genesis
 from tallystick.network.wire.transactions import codec
 

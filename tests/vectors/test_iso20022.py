@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from lxml import etree
 
-from tallystick.network.iso20022.elements import DOCUMENTS
+from tallystick.network.iso20022.message_definitions import DOCUMENTS
 from tallystick.network.iso20022.messages import read
-from tests.unit.iso20022.samples import document, one
+from tests.unit.network.iso20022.samples import document, one
 
 VECTORS = json.loads(Path(__file__).with_name("iso20022.json").read_text("utf-8"))
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tallystick.wallet import keystore
 from tallystick.wallet.errors import BadKeystore
+from tallystick.wallet.keys import keystore
 
 CASES = 3
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 import receipt_vectors
-from tallystick.network.proofs.verify import Verifier
+from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.genesis import genesis_from_json
 
 PUBLISHED: dict[str, Any] = msgspec.json.decode(receipt_vectors.VECTORS.read_bytes())

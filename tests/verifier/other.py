@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from tallystick.network.proofs.document import receipt_from_bytes
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.json_format import receipt_from_bytes
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 
 SECONDS_MAX = 840

@@ -1,4 +1,4 @@
-"""The published receipts, read as `docs/formats.md` says, and a verdict of the other verifier in their words."""
+"""The published receipts, read as `docs/reference/wire-formats.md` says, and a verdict of the other verifier in their words."""
 
 from typing import Any, Final
 

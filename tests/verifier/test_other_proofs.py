@@ -8,14 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tallystick.network.proofs.absence import ABSENCE, check_absence
-from tallystick.network.proofs.document import absence_from_bytes, absence_to_bytes
-from tallystick.network.proofs.records import (
-    ProvenRecord,
-    check_record,
-    record_from_bytes,
-    record_to_bytes,
-)
+from tallystick.network.proofs.json_format import absence_from_bytes, absence_to_bytes
+from tallystick.network.proofs.non_inclusion import ABSENCE, check_absence
 from tallystick.network.proofs.state_proof import (
     NO_BLIND,
     StateProof,
@@ -25,14 +19,20 @@ from tallystick.network.proofs.state_proof import (
     leaf_hash,
     nibble_of,
 )
-from tallystick.network.proofs.verdict import Verdict
-from tallystick.network.proofs.verify import Verifier
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.state_records import (
+    ProvenRecord,
+    check_record,
+    record_from_bytes,
+    record_to_bytes,
+)
+from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 from tests.vectors.test_formats import PUBLISHED
 from tests.verifier.other import Other, Short, short
-from vectors.absences import certified
 from vectors.examples import Network
+from vectors.non_inclusion import certified
 
 pytestmark = pytest.mark.campaign
 

@@ -15,14 +15,14 @@ import pytest
 import javascript
 import verifier
 from tallystick import LocalSigner
-from tallystick.network.proofs.document import receipt_from_bytes, receipt_to_bytes
-from tallystick.network.proofs.verify import verify_receipt
+from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
+from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
 from vectors.examples import Network, example_payment
 from vectors.receipts import Maker
-from vectors.second import HELD, OVER, WAITS, of_later_kind, receipt2
+from vectors.receipts_v2 import HELD, OVER, WAITS, of_later_kind, receipt2
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 

@@ -13,14 +13,14 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
 
-from tallystick.network.proofs.records import ProvenRecord, record_to_bytes
 from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, bucket_hash, leaf_hash
+from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
 from tallystick.network.wire.money import format_amount
 from tests.vectors.test_formats import PUBLISHED as FORMATS
 from tests.verifier.other import encoded
 from tests.verifier.published import GENUINE, PUBLISHED, file_of, genesis_of, published_form
-from vectors.absences import certified
 from vectors.examples import Network
+from vectors.non_inclusion import certified
 
 pytestmark = pytest.mark.campaign
 expect.set_options(timeout=60_000)

@@ -15,11 +15,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from tallystick.network.proofs.verify import Verifier
+from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.network.wire.keys import verify_spend, verify_vote
-from tallystick.network.wire.reasons import RejectReason
-from tests.unit.wire.test_keys import BORDER_CASES
+from tallystick.network.wire.reason_codes import RejectReason
+from tests.unit.network.wire.test_keys import BORDER_CASES
 from tests.vectors.odd_signatures import odd_votes
 from tests.verifier.other import Other, about, encoded, ours, ours_of, short
 from tests.verifier.published import GENUINE, PUBLISHED, file_of, genesis_of, published_form

@@ -22,21 +22,21 @@ import typer
 from tallystick.wallet.cli import (
     accounts,
     approvals,
-    changes,
     checkpoints,
     evidence,
+    governance,
     history,
+    holds,
     iso,
     keys,
-    members,
-    orders,
+    membership,
     pay,
     payees,
+    payment_requests,
     receipts,
-    records,
-    requests,
+    request_status,
+    state_records,
     status,
-    waiting,
 )
 
 
@@ -46,22 +46,22 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(accounts.app, name="account")
     app.add_typer(approvals.app, name="approval")
     app.add_typer(receipts.app, name="receipt")
-    app.add_typer(records.app, name="record")
-    app.add_typer(members.app, name="members")
+    app.add_typer(state_records.app, name="record")
+    app.add_typer(membership.app, name="members")
     app.add_typer(evidence.app, name="evidence")
     app.add_typer(checkpoints.app, name="checkpoint")
-    app.add_typer(waiting.app, name="waiting")
+    app.add_typer(holds.app, name="waiting")
     app.add_typer(iso.app, name="iso")
     app.add_typer(payees.app, name="payees")
     app.command("pay")(pay.pay)
-    app.command("request")(requests.request)
-    app.command("request-status")(orders.request_status)
-    app.command("refund")(requests.refund)
-    app.command("change")(changes.change)
+    app.command("request")(payment_requests.request)
+    app.command("request-status")(request_status.request_status)
+    app.command("refund")(payment_requests.refund)
+    app.command("change")(governance.change)
     app.command("issue")(accounts.issue)
     app.command("status")(status.status)
-    accounts.app.command("badge")(requests.badge)
+    accounts.app.command("badge")(payment_requests.badge)
     accounts.app.command("history")(history.history)
-    accounts.app.command("limits")(waiting.limits)
+    accounts.app.command("limits")(holds.limits)
     accounts.app.command("statement")(history.statement)
     app.command("watch")(history.watch)

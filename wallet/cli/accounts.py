@@ -14,15 +14,15 @@ from tallystick.wallet.cli.output import (
     show_table,
     telling,
 )
-from tallystick.wallet.cli.sending import Sending
-from tallystick.wallet.cli.who import Who
-from tallystick.wallet.core.build import Terms
+from tallystick.wallet.cli.submission import Sending
+from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.node_reader import Balance
+    from tallystick.wallet.reads.node_reader import Balance
 
 app = typer.Typer(no_args_is_help=True, help="Accounts on the ledger.")
 
@@ -168,7 +168,7 @@ def _read(who: Who, confirmed: bool) -> "tuple[Balance, Terms]":
 
 
 def _key(text: str) -> bytes:
-    from tallystick.network.wire.reasons import RejectReason
+    from tallystick.network.wire.reason_codes import RejectReason
 
     try:
         return bytes.fromhex(text.removeprefix("0x"))

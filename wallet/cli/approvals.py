@@ -1,6 +1,6 @@
 """`tallystick approval`: collects the signatures of several people in a file. Each sees what is to be signed.
 
-Every command that signs writes such a file with `--approvals FILE`, instead of sending (`asking`). Not here: how a file is
+Every command that signs writes such a file with `--approvals FILE`, instead of sending (`approval_option`). Not here: how a file is
 checked (`wallet.core.approvals`).
 """
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tallystick.network.durable import check_writable, write_output
-from tallystick.wallet.cli.changes import words_of
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.wallet.cli.governance import words_of
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import (
     HERE,
@@ -23,10 +23,10 @@ from tallystick.wallet.cli.options import (
     Reader,
     Timeout,
 )
-from tallystick.wallet.cli.outcomes import payment_document
+from tallystick.wallet.cli.outcome_output import payment_document
 from tallystick.wallet.cli.output import harmless, moment, show_json, show_pairs, telling
-from tallystick.wallet.cli.sending import send
-from tallystick.wallet.cli.who import Who
+from tallystick.wallet.cli.submission import send
+from tallystick.wallet.cli.wallet_factory import Who
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -94,14 +94,14 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
 
 def _read(file: Path, wallet: "Wallet") -> "Approval":
     from tallystick.wallet.core import approvals
-    from tallystick.wallet.network_file import read_bounded
+    from tallystick.wallet.transport.network_file import read_bounded
 
     return approvals.from_bytes(read_bounded(file, approvals.FILE_BYTES_MAX + 1), wallet.digester)
 
 
 def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
     terms, genesis = wallet.terms, wallet.network.genesis
-    from tallystick.network.proofs.document import transaction_to_document
+    from tallystick.network.proofs.json_format import transaction_to_document
     from tallystick.network.wire.transactions.codec import encode
 
     fields: dict[str, Any] = transaction_to_document(approval.transaction)

@@ -7,15 +7,15 @@ import typer
 
 from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
 from tallystick.wallet.cli.output import fail, show_json, show_pairs, telling
-from tallystick.wallet.cli.verdicts import check_documents, show_checks
-from tallystick.wallet.cli.who import genesis_at
+from tallystick.wallet.cli.verification_output import check_documents, show_checks
+from tallystick.wallet.cli.wallet_factory import genesis_at
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.checkpoints import CheckpointDocument
-    from tallystick.network.proofs.members import MemberSet
-    from tallystick.network.proofs.notes import Note, NoteKey
     from tallystick.network.proofs.receipts import EpochStep
-    from tallystick.network.proofs.verdict import Check
+    from tallystick.network.proofs.signed_notes import Note, NoteKey
+    from tallystick.network.proofs.validator_set import MemberSet
+    from tallystick.network.proofs.verification_result import Check
     from tallystick.network.wire.genesis import Genesis
 
 app = typer.Typer(no_args_is_help=True, help="Checkpoints: what a quorum says of the whole history.")  # fmt: skip
@@ -45,10 +45,10 @@ def verify(
     Exit codes: 0 genuine, 1 not genuine or not readable.
     """
     from tallystick.network.proofs import checkpoints
-    from tallystick.network.proofs.notes import parse_note, parse_vkey
-    from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED
-    from tallystick.network.wire.faults import Refused
-    from tallystick.network.wire.reasons import RejectReason
+    from tallystick.network.proofs.signed_notes import parse_note, parse_vkey
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+    from tallystick.network.wire.errors import Refused
+    from tallystick.network.wire.reason_codes import RejectReason
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
@@ -103,10 +103,10 @@ def audit(
         origin_of,
         verify_checkpoint,
     )
-    from tallystick.network.proofs.notes import parse_note
-    from tallystick.network.proofs.tiles import prove_growth, prove_link
-    from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED, Check
-    from tallystick.network.wire.faults import Refused
+    from tallystick.network.proofs.log_tiles import prove_growth, prove_link
+    from tallystick.network.proofs.signed_notes import parse_note
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
+    from tallystick.network.wire.errors import Refused
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.cli.tile_source import fetch_from
     from tallystick.wallet.errors import Untrusted
@@ -152,11 +152,11 @@ def _of_note(
     note: "Note", genesis: "Genesis", witnesses: "list[NoteKey]", epochs: "tuple[EpochStep, ...]"
 ) -> "list[Check]":
     from tallystick.network.proofs.checkpoints import check_note
-    from tallystick.network.proofs.notes import COSIGNATURE_V1, cosigned_at_s, verify_lines
-    from tallystick.network.proofs.verdict import Check
-    from tallystick.network.proofs.verify import Verifier
-    from tallystick.network.wire.faults import Refused
-    from tallystick.network.wire.reasons import RejectReason
+    from tallystick.network.proofs.signed_notes import COSIGNATURE_V1, cosigned_at_s, verify_lines
+    from tallystick.network.proofs.verification_result import Check
+    from tallystick.network.proofs.verifier import Verifier
+    from tallystick.network.wire.errors import Refused
+    from tallystick.network.wire.reason_codes import RejectReason
 
     def signed(members: "MemberSet") -> str:
         names = ", ".join(map(str, check_note(note, genesis, members)))

@@ -1,14 +1,14 @@
-"""The wallet of commands. It records each transaction before sending it, see `handover`."""
+"""The wallet of commands. It records each transaction before sending it, see `sent_record`."""
 
 from collections.abc import Sequence
 from typing import Any
 
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.handover import HANDOVER
+from tallystick.wallet.cli.sent_record import HANDOVER
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome
-from tallystick.wallet.core.signed import Signed, seal
+from tallystick.wallet.core.signed_transaction import Signed, seal
 from tallystick.wallet.errors import WalletError
 
 

@@ -7,7 +7,7 @@ import typer
 
 from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
 from tallystick.wallet.cli.output import fail, harmless, show_json, telling
-from tallystick.wallet.cli.who import genesis_at
+from tallystick.wallet.cli.wallet_factory import genesis_at
 
 app = typer.Typer(no_args_is_help=True, help="Evidence against members that signed two things.")
 
@@ -27,10 +27,10 @@ def verify(
 
     Exit codes: 0 it convicts, 1 it proves nothing against anybody.
     """
-    from tallystick.network.proofs.evidence import Kind
-    from tallystick.network.proofs.evidence_file import convict, evidence_from_bytes, name_of
-    from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED
-    from tallystick.network.wire.faults import Refused
+    from tallystick.network.proofs.equivocation import Kind
+    from tallystick.network.proofs.equivocation_file import convict, evidence_from_bytes, name_of
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+    from tallystick.network.wire.errors import Refused
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from tallystick.network.durable import write_output
+from tallystick.common.atomic_files import write_output
 from tallystick.wallet.cli.accounts import Which
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Holder, Json

@@ -11,7 +11,7 @@ from tallystick.wallet.cli.output import NO, USAGE, bad_path, harmless, show_jso
 
 if TYPE_CHECKING:
     from tallystick.network.iso20022.messages import Message
-    from tallystick.network.iso20022.schemas import Schemas
+    from tallystick.network.iso20022.xsd_validation import Schemas
 
 PIECE_BYTES = 1024 * 1024
 
@@ -59,12 +59,12 @@ def check(
 
 
 def _schemas_in(folder: Path) -> "Schemas":
-    from tallystick.network.installing import pip_install
-    from tallystick.network.iso20022.faults import Unreadable
+    from tallystick.common.install_hint import pip_install
+    from tallystick.network.iso20022.errors import Unreadable
     from tallystick.wallet.errors import BadFile
 
     try:
-        from tallystick.network.iso20022.schemas import Schemas
+        from tallystick.network.iso20022.xsd_validation import Schemas
     except ModuleNotFoundError as error:
         if error.name != "lxml":
             raise
@@ -92,7 +92,7 @@ def _pieces(file: Path) -> Iterator[bytes]:
 
 def _verdict(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
     """What is said of a file, as JSON has it."""
-    from tallystick.network.iso20022.faults import Unreadable
+    from tallystick.network.iso20022.errors import Unreadable
     from tallystick.network.iso20022.messages import read
 
     said: dict[str, Any] = {

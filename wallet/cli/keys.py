@@ -6,12 +6,12 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.network.durable import check_writable, write_output
-from tallystick.wallet import keystore
+from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.options import Force, Json, PasswordFile
 from tallystick.wallet.cli.output import show_json, show_pairs, show_table, telling
-from tallystick.wallet.cli.who import read_password
+from tallystick.wallet.cli.wallet_factory import read_password
 from tallystick.wallet.errors import BadKeystore
+from tallystick.wallet.keys import keystore
 
 app = typer.Typer(no_args_is_help=True, help="Key files (Ethereum keystore, version 3).")
 
@@ -27,7 +27,7 @@ def new(
     json: Json = False,
 ) -> None:
     """Make a new key and keep it in an encrypted file, readable by its owner alone."""
-    from tallystick.wallet.signers import LocalSigner
+    from tallystick.wallet.keys.signers import LocalSigner
 
     with telling(json):
         check_writable(path, private=True, replace=force)
@@ -84,7 +84,7 @@ def export(
     json: Json = False,
 ) -> None:
     """Show a key's public half, or with --private the key itself."""
-    from tallystick.wallet.signers import LocalSigner
+    from tallystick.wallet.keys.signers import LocalSigner
 
     with telling(json):
         signer = LocalSigner.from_keystore(path, read_password(password_file))

@@ -7,16 +7,16 @@ import typer
 from tallystick.wallet.cli.output import show_table
 
 if TYPE_CHECKING:
-    from tallystick.network.proofs.governed import Limit
-    from tallystick.network.proofs.records import ProvenRecord
+    from tallystick.network.proofs.governance_records import Limit
+    from tallystick.network.proofs.state_records import ProvenRecord
     from tallystick.network.wire.genesis import Genesis
 
 
 def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
     """Print every limit that holds in the next block or waits for a later one, then how to see the signatures."""
-    from tallystick.network.proofs.governed import in_force, limits_in
-    from tallystick.wallet.core.build import Terms
-    from tallystick.wallet.core.change_words import SPAN, Names, written_limit
+    from tallystick.network.proofs.governance_records import in_force, limits_in
+    from tallystick.wallet.core.change_description import SPAN, Names, written_limit
+    from tallystick.wallet.core.tx_builder import Terms
 
     height = record.block.header.height
     limits = limits_in(record.value)

@@ -8,7 +8,7 @@
     @grouped
     def status(reader: Reader, json: Json = False) -> None: ...
 
-On the command line `status` has --network, --as and --json. Which options there are is not said here (`options`, `sending`).
+On the command line `status` has --network, --as and --json. Which options there are is not said here (`options`, `submission`).
 """
 
 from collections.abc import Callable

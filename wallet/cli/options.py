@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.wallet.cli.option_groups import Group
-from tallystick.wallet.cli.who import Who
+from tallystick.wallet.cli.wallet_factory import Who
 
 
 def _plain_amount(text: str) -> str:

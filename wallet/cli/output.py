@@ -1,6 +1,6 @@
 """What every command prints: words and tables for people, one JSON document for machines, errors that say what to do.
 
-Not here: what an outcome looks like (`outcomes`), and a verdict (`verdicts`).
+Not here: what an outcome looks like (`outcome_output`), and a verdict (`verification_output`).
 """
 
 import errno
@@ -17,11 +17,11 @@ from unicodedata import category
 import msgspec
 import typer
 
-from tallystick.network.terminal import Patient, patient_output
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.text import UNSEEN
-from tallystick.wallet.cli.handover import HANDOVER
+from tallystick.common.terminal_output import Patient, patient_output
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.text_checks import UNSEEN
 from tallystick.wallet.cli.interrupts import ignore_interrupts, like_ctrl_c, uninterrupted
+from tallystick.wallet.cli.sent_record import HANDOVER
 from tallystick.wallet.core.outcomes import (
     Reference,
 )

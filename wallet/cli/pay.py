@@ -1,4 +1,4 @@
-"""`tallystick pay`: one payment from the command line, or a whole file of them (`pay_file`)."""
+"""`tallystick pay`: one payment from the command line, or a whole file of them (`payment_file.command`)."""
 
 import os
 from dataclasses import replace
@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.wallet.cli.file_job import FileJob, FileOptions
-from tallystick.wallet.cli.handover import HANDOVER
+from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Json, Payer, Timeout
 from tallystick.wallet.cli.output import USAGE, is_somebody_there
-from tallystick.wallet.cli.requests import text_of
-from tallystick.wallet.cli.sending import Sender, again, named, send
-from tallystick.wallet.cli.who import Who
+from tallystick.wallet.cli.payment_file.options import FileJob, FileOptions
+from tallystick.wallet.cli.payment_requests import text_of
+from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.submission import Sender, again, named, send
+from tallystick.wallet.cli.wallet_factory import Who
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.inputs import refusing
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -108,8 +108,8 @@ def pay(
     sender = Sender(who, named(id_), TIMEOUT_S if timeout is None else timeout, json)
 
     async def call(wallet: "Wallet") -> "Outcome":
-        from tallystick.wallet.cli.journal import Journal
-        from tallystick.wallet.cli.noting import note_references
+        from tallystick.wallet.cli.payment_file.journal import Journal
+        from tallystick.wallet.cli.reference_upload import note_references
 
         with refusing():
             refuse_card_numbers([id_], "a payment's id")
@@ -155,7 +155,7 @@ def _pay_request(
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
-        from tallystick.wallet.settling_requests import confirm_unless_paid
+        from tallystick.wallet.payment_requests.request_payer import confirm_unless_paid
 
         asked = PaymentRequest.read(text_of(text))
         timeout_s = TIMEOUT_S if timeout is None else timeout
@@ -194,6 +194,6 @@ def _ask(question: str) -> None:
 
 
 def _pay_file(who: Who, job: FileJob, json: bool) -> None:
-    from tallystick.wallet.cli.pay_file import pay_file, preview_file
+    from tallystick.wallet.cli.payment_file.command import pay_file, preview_file
 
     (preview_file if job.dry_run else pay_file)(who, job, json)

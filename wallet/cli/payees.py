@@ -1,7 +1,7 @@
 """`tallystick payees`: the bank's directory, by which payment files name payees by name, by IBAN, or by bank and account number.
 
 The books keep it, and say who has changed what and when. Not here: what is right about a payee (the books say), how a payment file uses
-the directory (`file_payees`).
+the directory (`payment_file.payee_lookup`).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -13,14 +13,14 @@ import typer
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import USAGE, harmless, moment, show_json, show_table, telling
-from tallystick.wallet.cli.who import Who
+from tallystick.wallet.cli.wallet_factory import Who
 from tallystick.wallet.errors import BadFile, NotFound
-from tallystick.wallet.network_file import read_bounded
+from tallystick.wallet.transport.network_file import read_bounded
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.columns import Fault
     from tallystick.wallet.core.payee_file import PayeeFile
+    from tallystick.wallet.core.payment_columns import Fault
     from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
 
 T = TypeVar("T")
@@ -160,7 +160,7 @@ def import_(
 ) -> None:
     """Put all payees of a file into the directory, or, if anything in it is wrong, none. Running it again adds nothing twice."""
     from tallystick.wallet.core.payee_file import parse_payees
-    from tallystick.wallet.core.tables import FILE_BYTES_MAX
+    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 
     with telling(json):
         payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)

@@ -8,11 +8,11 @@ from typing import Final
 
 import msgspec
 
-from tallystick.network.proofs.document import document_of
+from tallystick.network.proofs.json_format import document_of
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
-from tallystick.wallet.core.texts import utf8_of
-from tallystick.wallet.network_file import read_bounded
+from tallystick.network.wire.errors import Refused
+from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.transport.network_file import read_bounded
 
 DEPTH_MAX: Final = 32
 """Objects within objects; a receipt has 7. It bounds the indentation, which a stranger's file could make huge."""

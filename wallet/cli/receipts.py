@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.network.durable import check_writable, write_output
+from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import (
     GENESIS_HERE,
@@ -18,14 +18,11 @@ from tallystick.wallet.cli.options import (
     Reader,
     Timeout,
 )
-from tallystick.wallet.cli.outcomes import (
-    outcome_document,
-    show_outcome,
-)
+from tallystick.wallet.cli.outcome_output import outcome_document, show_outcome
 from tallystick.wallet.cli.output import NO, fail, show_json, telling
-from tallystick.wallet.cli.verdicts import show_verdict
-from tallystick.wallet.cli.who import genesis_at
-from tallystick.wallet.core.build import Terms
+from tallystick.wallet.cli.verification_output import show_verdict
+from tallystick.wallet.cli.wallet_factory import genesis_at
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -55,7 +52,7 @@ def show(
     json: Json = False,
 ) -> None:
     """Fetch a receipt, verify it, and say what became of the payment. Exit codes as those of `pay`."""
-    from tallystick.network.proofs.document import receipt_to_bytes
+    from tallystick.network.proofs.json_format import receipt_to_bytes
 
     wanted = _digest(digest) if digest else None
 
@@ -125,7 +122,7 @@ def absent(
             show_outcome(outcome, terms, json)
             raise typer.Exit(NO)
         if out is not None:
-            from tallystick.network.proofs.document import absence_to_bytes
+            from tallystick.network.proofs.json_format import absence_to_bytes
 
             write_output(out, absence_to_bytes(absence), replace=force)
         if json:
@@ -165,23 +162,23 @@ def verify(
     Exit codes: 0 genuine and final, 1 not genuine or not readable, 3 genuine but interim: true as of its height, and not the end.
     """
     from tallystick.network.iso20022.message_proof import is_message_proof
-    from tallystick.network.proofs.absence import verify_absence
-    from tallystick.network.proofs.document import (
+    from tallystick.network.proofs.json_format import (
         absence_from_bytes,
         is_absence,
         receipt_from_bytes,
     )
-    from tallystick.network.proofs.payment import Expected
+    from tallystick.network.proofs.non_inclusion import verify_absence
+    from tallystick.network.proofs.payment_details import Expected
     from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
-    from tallystick.network.proofs.verdict import EXIT_NOT_VERIFIED
-    from tallystick.network.proofs.verify import Verifier
-    from tallystick.network.wire.faults import Refused
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+    from tallystick.network.proofs.verifier import Verifier
+    from tallystick.network.wire.errors import Refused
+    from tallystick.wallet.cli.message_proofs import verify_saved_message
+    from tallystick.wallet.cli.payment_requests import text_of
     from tallystick.wallet.cli.proof_files import read_proof
-    from tallystick.wallet.cli.proven_messages import verify_saved_message
-    from tallystick.wallet.cli.proven_statements import is_statement, verify_saved_statement
-    from tallystick.wallet.cli.requests import text_of
+    from tallystick.wallet.cli.statement_proofs import is_statement, verify_saved_statement
     from tallystick.wallet.errors import Untrusted
-    from tallystick.wallet.evidence import matched_to_request
+    from tallystick.wallet.verification.proof_files import matched_to_request
 
     with telling(json):
         document = genesis_at(genesis)
@@ -230,11 +227,11 @@ def wanted_in(
     path: Path, account: str, id_: str, digest: bytes | None, digester: "Digester"
 ) -> "Transaction":
     """The transaction of these names among all the hex in a file: a journal, a signed one, or its bytes alone."""
-    from tallystick.network.wire.faults import Refused
+    from tallystick.network.wire.errors import Refused
     from tallystick.network.wire.transactions.codec import decode
-    from tallystick.wallet.cli.journal import FILE_BYTES_MAX
-    from tallystick.wallet.core.build import parse_account, parse_id
-    from tallystick.wallet.network_file import read_bounded
+    from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX
+    from tallystick.wallet.core.tx_builder import parse_account, parse_id
+    from tallystick.wallet.transport.network_file import read_bounded
 
     names = (parse_account(account), parse_id(id_))
     found: dict[bytes, Transaction] = {}

@@ -19,7 +19,7 @@ from tallystick.wallet.cli.output import (
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.node_reader import NodeStatus
+    from tallystick.wallet.reads.node_reader import NodeStatus
 
 
 @grouped
@@ -92,7 +92,7 @@ def _row(node: "NodeStatus") -> dict[str, Any]:
 
 def _state(code: str, sentence: str) -> str:
     """What the table says of a node without an answer: it may be well, and only the token issuer is silent."""
-    from tallystick.wallet.endpoints import NOT_ASKED
+    from tallystick.wallet.transport.endpoints import NOT_ASKED
 
     if sentence.startswith(NOT_ASKED):
         return "not asked"

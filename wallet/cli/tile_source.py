@@ -7,8 +7,8 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 
 SECONDS_MAX: Final = 10.0
 FILE_BYTES_MAX: Final = bounds.RECEIPT_BYTES_MAX

@@ -1,6 +1,6 @@
 """Reads an account's record from the proven bytes of the state map; the AML rules' windows are skipped.
 
-The format is in docs/formats.md. An unknown version is refused, so that no balance is guessed.
+The format is in docs/reference/wire-formats.md. An unknown version is refused, so that no balance is guessed.
 """
 
 from typing import Annotated, Any, Literal
@@ -9,8 +9,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import AssetCode, KeyBytes
 
 RECORD_BYTES_MAX = 65_536

@@ -10,18 +10,18 @@ from typing import Literal, Protocol
 
 import msgspec
 
-from tallystick.network.proofs.printing import readable
+from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.keys import low_s, verify_spend
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.wallet.core.build import account_keys
-from tallystick.wallet.core.texts import utf8_of
+from tallystick.wallet.core.tx_builder import account_keys
 from tallystick.wallet.errors import own_errors
+from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX = 4 * bounds.TRANSACTION_BYTES_MAX
 """An approval file: the transaction in hex, twice its bytes, and ten keys."""

@@ -19,9 +19,9 @@ from difflib import get_close_matches
 from types import MappingProxyType
 from typing import Any, Final, NoReturn
 
-from tallystick.network.wire.faults import Refused
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.wallet.core.texts import utf8_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX: Final = 256 * 1024
 """A change has about a hundred entries at most."""

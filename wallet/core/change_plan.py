@@ -2,14 +2,14 @@
 
 A change names the digest of each value that it replaces, so it is built on proven records; if one of them changes before it settles, the
 ledger rejects it as STALE. Decided here: what a name, an amount or a tier means. Not here: how the file is read (`change_file`), where the
-records come from (`wallet.governing`).
+records come from (`wallet._api.governance`).
 """
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final
 
-from tallystick.network.proofs.governed import (
+from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     GOVERNOR,
     ROLES,
@@ -17,24 +17,19 @@ from tallystick.network.proofs.governed import (
     latest,
     replaced,
 )
-from tallystick.network.proofs.payment import parse_account
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.money import parse_amount
-from tallystick.network.wire.text import is_code
+from tallystick.network.wire.text_checks import is_code
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
-from tallystick.wallet.core.build import Parts, Terms
+from tallystick.wallet.core.change_description import DAY_MS, FRAUD_SCORE, Present, grouped_amount
 from tallystick.wallet.core.change_file import Entry, refuse
 from tallystick.wallet.core.change_scores import SCORE_FIELDS, score_limit
-from tallystick.wallet.core.change_words import (
-    DAY_MS,
-    FRAUD_SCORE,
-    Present,
-    grouped_amount,
-)
-from tallystick.wallet.core.written_amounts import decimal_sign, plain_amount
+from tallystick.wallet.core.tx_builder import Parts, Terms
+from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
 
 RULES: Final = {"one_payment": 1, "people_decide": 2, "in_24_hours": 4, "fraud_score": FRAUD_SCORE}
 """Field of the file → number of the rule whose limit it is."""

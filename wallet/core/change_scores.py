@@ -1,12 +1,17 @@
 """Reads what a change file says about fraud scores: the four fields that make one limit of rule R28.
 
-Not here: the limit's number (`network.proofs.governed.ScoreRule`), the other limits (`change_plan`).
+Not here: the limit's number (`network.proofs.governance_records.ScoreRule`), the other limits (`change_plan`).
 """
 
 from typing import Final
 
-from tallystick.network.proofs.governed import SCORE_MAX, SCORE_WITHIN_MS_MAX, SCORES_OFF, ScoreRule
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.governance_records import (
+    SCORE_MAX,
+    SCORE_WITHIN_MS_MAX,
+    SCORES_OFF,
+    ScoreRule,
+)
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import parse_amount
 from tallystick.wallet.core.change_file import Entry
 

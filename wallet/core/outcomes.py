@@ -1,22 +1,22 @@
 """The possible outcomes of a transaction. Each final one carries the evidence that was verified.
 
 `Settled`, `Rejected` and `Expired` are final. `Received`, `Accepted`, `Pending` and `Interim` say how far it got; none of them is a
-promise to pay. Not here: how the evidence is checked (`wallet.checking`).
+promise to pay. Not here: how the evidence is checked (`wallet.verification.response_checks`).
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias, TypeGuard, TypeVar
 
-from tallystick.network.proofs import findings
-from tallystick.network.proofs.absence import Absence
-from tallystick.network.proofs.outcomes import moved_in
-from tallystick.network.proofs.payment import Paying, Payment, payment_of
-from tallystick.network.proofs.printing import readable
+from tallystick.network.proofs import aml_findings as findings
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.non_inclusion import Absence
+from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.payment_details import Paying, Payment, payment_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reasons import RejectReason, reason_of
-from tallystick.wallet import reference
+from tallystick.network.wire.reason_codes import RejectReason, reason_of
+from tallystick.wallet import transaction_ref as reference
 
 T = TypeVar("T")
 

@@ -11,12 +11,12 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
-from tallystick.network.wire.faults import Refused
-from tallystick.wallet.core.code_pages import WESTERN, is_garbled, other_readings
-from tallystick.wallet.core.columns import TITLE_ROWS_MAX, Fault
-from tallystick.wallet.core.delimited import TextTable
-from tallystick.wallet.core.rows import Kind, Row, Table, bare
-from tallystick.wallet.core.tables import tables_in
+from tallystick.network.wire.errors import Refused
+from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, Fault
+from tallystick.wallet.core.payment_table import tables_in
+from tallystick.wallet.tabular.code_pages import WESTERN, is_garbled, other_readings
+from tallystick.wallet.tabular.csv_reader import TextTable
+from tallystick.wallet.tabular.rows import Kind, Row, Table, bare
 
 PAYEES_MAX: Final = 10_000
 """Payees in one file, which the books take together or not at all."""

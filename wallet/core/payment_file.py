@@ -5,8 +5,8 @@ The whole file is read and checked before anything is signed. Each fault names i
 at once. A file may be submitted again after an interruption: the same id is the same payment, which is answered and not
 repeated.
 
-Decided here: what a line means. Not here: which table of a file is read (`tables`), headers (`columns`), amounts
-(`cell_amounts`, `written_amounts`) and times (`written_times`).
+Decided here: what a line means. Not here: which table of a file is read (`payment_table`), headers (`columns`), amounts
+(`wallet.tabular.cell_amounts`, `wallet.tabular.amount_parser`) and times (`wallet.tabular.date_parser`).
 """
 
 import re
@@ -15,12 +15,10 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias, TypeVar
 from unicodedata import normalize
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.wallet.core.build import Terms, parse_account, parse_id
-from tallystick.wallet.core.cell_amounts import amount_in_cell
-from tallystick.wallet.core.columns import (
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.payment_columns import (
     OPTIONAL,
     REQUIRED,
     Fault,
@@ -32,11 +30,13 @@ from tallystick.wallet.core.columns import (
     row_fault,
     slipped_decimals,
 )
-from tallystick.wallet.core.number_formats import DIGITS_MAX
-from tallystick.wallet.core.rows import Kind, Number, Row, Table, bare
-from tallystick.wallet.core.tables import FILE_BYTES_MAX, chosen_table, tables_in
-from tallystick.wallet.core.written_amounts import DecimalSign, decimal_sign, plain_amount
-from tallystick.wallet.core.written_times import Local, moment_ms
+from tallystick.wallet.core.payment_table import FILE_BYTES_MAX, chosen_table, tables_in
+from tallystick.wallet.core.tx_builder import Terms, parse_account, parse_id
+from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
+from tallystick.wallet.tabular.cell_amounts import amount_in_cell
+from tallystick.wallet.tabular.date_parser import Local, moment_ms
+from tallystick.wallet.tabular.number_formats import DIGITS_MAX
+from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, bare
 
 __all__ = ["FILE_BYTES_MAX", "LINES_MAX", "OPTIONAL", "REQUIRED", "Fault", "Line", "PaymentFile", "parse"]  # fmt: skip
 

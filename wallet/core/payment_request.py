@@ -2,7 +2,7 @@
 
 On the ledger stands only its commitment, in the `payload_root` of the payment: 32 bytes that nobody can guess who has not seen the
 request, since it holds 16 random ones. The payee knows by it which of his requests was paid.
-Decided here: the text, the ids of a payer's attempts, and what a payment means for the payee. Not here: paying (`wallet.requesting`).
+Decided here: the text, the ids of a payer's attempts, and what a payment means for the payee. Not here: paying (`wallet._api.payment_requests`).
 """
 
 from collections.abc import Mapping
@@ -14,18 +14,18 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.network.proofs.payment import minor_of
+from tallystick.network.proofs.payment_details import minor_of
 from tallystick.network.wire import bounds, money
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.text import is_name
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import is_name
 from tallystick.network.wire.transactions import AssetCode, Bytes16, Chain
-from tallystick.wallet.core.badge import Badge, TimeS, check_badge
-from tallystick.wallet.core.short_text import ShortText
+from tallystick.wallet.core.payee_credential import Badge, TimeS, check_badge
+from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
 
 _COMMITMENT: Final = Tag(b"tallystick/payment-request")
@@ -146,13 +146,13 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     def svg(self, books: str = "") -> str:
         """The request as a QR code, an SVG element for a page. `books`: the code leads to their page, for customers without an app."""
-        from tallystick.wallet.core.pictures import svg
+        from tallystick.wallet.core.qr_codes import svg
 
         return svg(self.link(books) if books else str(self))
 
     def png(self, books: str = "") -> bytes:
         """As `svg`, a PNG file for paper and mail."""
-        from tallystick.wallet.core.pictures import png
+        from tallystick.wallet.core.qr_codes import png
 
         return png(self.link(books) if books else str(self))
 

@@ -8,27 +8,27 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from tallystick.network.proofs.statement_file import ProvenStatement
-from tallystick.wallet.endpoints import Endpoints
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
-from tallystick.wallet.history.asking import Asking
-from tallystick.wallet.history.cases import CaseAnswer
+from tallystick.wallet.history.books_http import Asking
 from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
+from tallystick.wallet.history.event_stream import Listening
+from tallystick.wallet.history.held_payments import CaseAnswer
 from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
-from tallystick.wallet.history.listening import Listening
-from tallystick.wallet.history.orders import Orders
+from tallystick.wallet.history.order_references import Orders
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
-from tallystick.wallet.history.saving import save
-from tallystick.wallet.network_file import EndpointEntry
-from tallystick.wallet.node_reader import Reader
+from tallystick.wallet.history.statement_download import save
+from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.transport.endpoints import Endpoints
+from tallystick.wallet.transport.network_file import EndpointEntry
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
-    from tallystick.wallet.checking import Checker
-    from tallystick.wallet.core.build import Terms
     from tallystick.wallet.core.outcomes import ReceiptOutcome
+    from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.entries import ChangeAnswer
+    from tallystick.wallet.verification.response_checks import Checker
 
 HEIGHT_S: Final = 0.5
 """How long the nodes may take to say how high the ledger is."""

@@ -11,10 +11,10 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.printing import readable
+from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.wallet.answers import HexText, Text
+from tallystick.wallet.transport.responses import HexText, Text
 
 Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
 Place = Annotated[str, Meta(pattern="^[0-9]{1,13}-[0-9]{1,7}$")]

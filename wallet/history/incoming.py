@@ -6,7 +6,7 @@
         ...
         payment = await anext(payments)
 
-The books only say where to look: what an app gets is what the receipt proves (`proving`), and each payment once.
+The books only say where to look: what an app gets is what the receipt proves (`receipt_checks`), and each payment once.
 """
 
 import logging
@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, place_from
-from tallystick.wallet.history.proving import proven
+from tallystick.wallet.history.receipt_checks import proven
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.checking import Checker
-    from tallystick.wallet.history.listening import Listening
+    from tallystick.wallet.history.event_stream import Listening
+    from tallystick.wallet.verification.response_checks import Checker
 
 log = logging.getLogger("tallystick.wallet")
 

@@ -11,11 +11,11 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.answers import HexText, Text, problem_of, read_json
-from tallystick.wallet.endpoints import Endpoints, Silent
 from tallystick.wallet.errors import BadFile, Unreachable
-from tallystick.wallet.history.asking import NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import PartyAnswer
+from tallystick.wallet.transport.endpoints import Endpoints, Silent
+from tallystick.wallet.transport.responses import HexText, Text, problem_of, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

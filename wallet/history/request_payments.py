@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from tallystick.wallet.answers import Text
 from tallystick.wallet.history.entries import AsOfAnswer, Entry, Minor, Place
+from tallystick.wallet.transport.responses import Text
 
 
 class ProcessingAnswer(Struct, frozen=True):

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 
 from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.ethereum.hexes import address
+from tallystick.network.ethereum.hex_encoding import address
 
 
 class Contracts(Mapping[str, str]):

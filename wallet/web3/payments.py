@@ -10,20 +10,24 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from tallystick.network.ethereum.documents import Document, receipt_document, transaction_document
 from tallystick.network.ethereum.errors import REFUSED, RpcError
-from tallystick.network.ethereum.reads import ShownPayment
+from tallystick.network.ethereum.json_objects import (
+    Document,
+    receipt_document,
+    transaction_document,
+)
+from tallystick.network.ethereum.ledger_port import ShownPayment
 from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Settled, is_final
-from tallystick.wallet.core.signed import Signed
+from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotTaken, OutcomeUnknown
 
 if TYPE_CHECKING:
     from tallystick.network.ethereum.addresses import Holder
-    from tallystick.network.ethereum.calls import Order
+    from tallystick.network.ethereum.contract_calls import Order
     from tallystick.network.ethereum.erc20 import Assets
     from tallystick.wallet.client import Wallet
 

@@ -12,8 +12,8 @@ from web3.providers import JSONBaseProvider
 from web3.providers.async_base import AsyncJSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
-from tallystick.wallet.app_token import AppToken
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.web3.contracts import Contracts
 from tallystick.wallet.web3.session import Session
 

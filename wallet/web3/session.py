@@ -7,19 +7,24 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from tallystick.network.ethereum import calls
+from tallystick.network.ethereum import contract_calls
 from tallystick.network.ethereum.addresses import Holder, address_of
-from tallystick.network.ethereum.changes import Filters, Question, filter_from
 from tallystick.network.ethereum.erc20 import Assets, Function, number
 from tallystick.network.ethereum.errors import REFUSED, REVERTED, UNAVAILABLE, RpcError
-from tallystick.network.ethereum.hexes import address, data, data_from, quantity, quantity_from
+from tallystick.network.ethereum.filters import Filters, Question, filter_from
+from tallystick.network.ethereum.hex_encoding import (
+    address,
+    data,
+    data_from,
+    quantity,
+    quantity_from,
+)
+from tallystick.network.ethereum.json_rpc import answer_to, params_of, request_from
 from tallystick.network.ethereum.methods import NOT_AT_ONCE, Methods, not_offered
-from tallystick.network.ethereum.requests import answer_to, params_of, request_from
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.text import is_code
-from tallystick.wallet.app_token import AppToken
+from tallystick.network.wire.text_checks import is_code
+from tallystick.wallet.argument_checks import account_from
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.endpoints import PATIENCE, Patience
 from tallystick.wallet.errors import (
     Denied,
     NotFound,
@@ -28,14 +33,15 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
-from tallystick.wallet.inputs import account_from
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.web3.books import EthereumBooks
-from tallystick.wallet.web3.keys import signer_from
-from tallystick.wallet.web3.numbers import new_number
-from tallystick.wallet.web3.owners import Owners
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.endpoints import PATIENCE, Patience
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.web3.address_owners import Owners
+from tallystick.wallet.web3.books_rpc import EthereumBooks
+from tallystick.wallet.web3.nonces import new_number
 from tallystick.wallet.web3.payments import Payments
-from tallystick.wallet.web3.proven import ProvenReads
+from tallystick.wallet.web3.signer_adapter import signer_from
+from tallystick.wallet.web3.verified_reads import ProvenReads
 
 if TYPE_CHECKING:
     pass
@@ -212,7 +218,7 @@ class Session:
         to = written.get("to") if isinstance(written, dict) else None
         if to is not None and data_from(to, "to", 20) not in self.assets.codes:
             await self.learn_assets(needed=True)
-        order = calls.order_of(self.assets, await self._as_own(written))
+        order = contract_calls.order_of(self.assets, await self._as_own(written))
         payee = await self._payee(order.payee)
         nonce = written.get("nonce") if isinstance(written, dict) else None
         number = None if nonce is None else quantity_from(nonce, "nonce")
@@ -262,7 +268,7 @@ class Session:
 
     async def _call(self, params: Sequence[Any]) -> Any:
         """What a contract answers. The present balance of an account that the nodes show this token is theirs, with its proof."""
-        called = calls.call_of(self.assets, params[0] if params else None)
+        called = contract_calls.call_of(self.assets, params[0] if params else None)
         now = len(params) < 2 or params[1] in _NOW
         if now and called is not None and called[1].function is Function.BALANCE_OF:
             balance_minor = await self._balance_minor(called[0], called[1].addresses[0])

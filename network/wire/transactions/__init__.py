@@ -149,7 +149,7 @@ class ReplaceKeys(Envelope, frozen=True, tag=6):
 class Ready(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
     """A validator's signed statement that its node supports a protocol level.
 
-    The signed bytes are defined by `tallystick.network.wire.signing.ready_message`.
+    The signed bytes are defined by `tallystick.network.wire.vote_signing.ready_message`.
     """
 
     member: MemberId
@@ -168,7 +168,7 @@ class RaiseLevel(Envelope, frozen=True, tag=7):
     level: Annotated[int, Meta(ge=2, lt=2**16)]
     """The new protocol level."""
     meaning: Bytes32
-    """The digest of the level's definition (see `tallystick.contracts.levels`).
+    """The digest of the level's definition (see `tallystick.contracts.protocol_levels`).
 
     Releases that define the level differently cannot both be ready for it.
     """
@@ -189,7 +189,7 @@ class NewLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     block.
     """
     replaces: Bytes32
-    """The digest of the current limit (see `tallystick.network.proofs.governed`), or zeros if none
+    """The digest of the current limit (see `tallystick.network.proofs.governance_records`), or zeros if none
     is set.
     """
 
@@ -346,7 +346,7 @@ class Appoint(Envelope, frozen=True, tag=12):
     If empty, one reviewer is always enough. Otherwise every payment in an unlisted asset needs two.
     """
     replaces: Bytes32
-    """The digest of the current appointment (see `tallystick.network.proofs.governed`), or zeros if
+    """The digest of the current appointment (see `tallystick.network.proofs.governance_records`), or zeros if
     there is none.
     """
     witnesses: Witnesses = ()

@@ -10,11 +10,11 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.api import Block
+from tallystick.consensus.engine_api import Block
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, link_of
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, Height, Link
 
 

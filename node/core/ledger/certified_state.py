@@ -2,7 +2,7 @@
 state map, whose root validators certify.
 
 This module decides which parts stay in memory. Execution is in `contracts`, and non-final blocks
-are in `node.core.ledger.layers`.
+are in `node.core.ledger.speculative_state`.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,18 +13,18 @@ import msgspec
 
 from tallystick.contracts import BlockResult
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account
+from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, WINDOWS_KEY, window_key
 from tallystick.network.proofs.state_map import StateMap, leaf_hash
-from tallystick.network.proofs.windows import OPEN_WINDOW, WINDOWS_KEY, window_key
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.faults import present
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, Accounts, decode_row, leaves_of
-from tallystick.node.core.ledger.closing import Windows, window_keys_before
-from tallystick.node.core.ledger.layers import Layer
-from tallystick.node.core.ledger.loading import leaves_in
-from tallystick.node.core.ledger.rows import Rows
-from tallystick.node.core.ledger.taken_ids import TakenIds
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.ledger.state_loader import leaves_in
+from tallystick.node.core.ledger.used_ids import TakenIds
+from tallystick.node.core.ledger.window_closure import Windows, window_keys_before
+from tallystick.node.core.ledger.write_buffer import Rows
 from tallystick.node.core.ports import Pairs
 
 _encode = msgspec.msgpack.Encoder().encode

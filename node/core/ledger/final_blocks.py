@@ -2,19 +2,19 @@
 height at which stored blocks start.
 
 Old blocks may have been pruned, or never stored if the node joined from a snapshot
-(`node.core.ledger.horizon`).
+(`node.core.ledger.pruning_boundary`).
 """
 
-from tallystick.network.proofs.certificates import Certificate
 from tallystick.network.proofs.merkle import Log
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import Header, link_of
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Height, Link
-from tallystick.node.core.ledger import horizon, schema
+from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
-from tallystick.node.core.ledger.horizon import Horizon
-from tallystick.node.core.ledger.rows import Rows
+from tallystick.node.core.ledger.pruning_boundary import Horizon
+from tallystick.node.core.ledger.write_buffer import Rows
 
 
 class FinalBlocks:
@@ -35,9 +35,9 @@ class FinalBlocks:
         """The timestamp of the last final block."""
         self.history = Log()
         """The Merkle tree of all block hashes."""
-        self.horizon = horizon.horizon_of(rows.store)
+        self.horizon = pruning_boundary.horizon_of(rows.store)
         """The pruning boundary, or None if all blocks are stored."""
-        self.whole_from = horizon.whole_from(rows.store)
+        self.whole_from = pruning_boundary.whole_from(rows.store)
         """The lowest height at which blocks are stored with their transactions. It is 1 unless the
         node was pruned or joined from a snapshot.
         """
@@ -65,7 +65,7 @@ class FinalBlocks:
         if record is not None:
             self.header, self.certificate = record.header, record.certificate
             self.time_ms = record.header.time_ms
-        self.history = horizon.history_of(self._rows.store)
+        self.history = pruning_boundary.history_of(self._rows.store)
         if self.history.size != self.height + 1 or (
             record is not None and link_of(record.header, record.result) != self.link
         ):

@@ -2,7 +2,7 @@
 
 A block may be executed on any known parent, and its layer is discarded if another block becomes
 final at that height. Proofs and client reads use only the certified state.
-`node.core.proposals.judging` decides whether to vote for a block, consensus decides when it is
+`node.core.proposals.validation` decides whether to vote for a block, consensus decides when it is
 final, and `contracts` defines the state transition.
 """
 
@@ -12,11 +12,11 @@ import msgspec
 
 from tallystick.contracts import BlockInput, check_block, execute_block, first_state, id_reserved_ms
 from tallystick.contracts.state import Account
-from tallystick.network.proofs.certificates import Certificate
-from tallystick.network.proofs.members import MemberSet
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.blocks import (
     NO_CHANGE,
     VERSION,
@@ -25,7 +25,7 @@ from tallystick.network.wire.blocks import (
     genesis_link,
     link_of,
 )
-from tallystick.network.wire.faults import (
+from tallystick.network.wire.errors import (
     InvariantError,
     OperationalError,
     Refused,
@@ -36,16 +36,17 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tallystick.network.wire.membership import EpochMembers, members_digest
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import parties_of
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.ledger import horizon, schema
+from tallystick.node.core.ledger import pruning_boundary as horizon
+from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord, record_of
 from tallystick.node.core.ledger.certified_state import CertifiedState, rows_and_leaves
 from tallystick.node.core.ledger.final_blocks import FinalBlocks
-from tallystick.node.core.ledger.layers import Layer, LayeredState, standing_on
-from tallystick.node.core.ledger.loading import check_network
-from tallystick.node.core.ledger.rows import Rows
+from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, standing_on
+from tallystick.node.core.ledger.state_loader import check_network
+from tallystick.node.core.ledger.write_buffer import Rows
 from tallystick.node.core.ports import Pairs, Store
 
 _encode = msgspec.msgpack.Encoder().encode

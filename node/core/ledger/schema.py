@@ -18,7 +18,7 @@ be ahead of it.
 """
 
 HORIZON = b"m/horizon"
-"""The pruning boundary (`node.core.ledger.horizon`). Absent if all blocks are stored."""
+"""The pruning boundary (`node.core.ledger.pruning_boundary`). Absent if all blocks are stored."""
 WINDOWS_FROM = b"m/windows-from"
 """The oldest stored expiry window row: window start in ms (8 bytes) and row number (8). Absent if
 none have been pruned.
@@ -28,7 +28,7 @@ WHOLE_FROM = b"m/whole-from"
 outlines. Absent if all stored blocks are complete.
 """
 JOINING = b"m/joining"
-"""The progress of a snapshot download (`node.upkeep.join.snapshots`). Never present in a ledger
+"""The progress of a snapshot download (`node.maintenance.join.snapshot_import`). Never present in a ledger
 that is in use.
 """
 
@@ -68,7 +68,7 @@ epoch, and its validator set.
 PENDING = b"p"
 """+ block hash (32) → a non-final block, persisted before voting for it."""
 EVIDENCE = b"e"
-"""+ epoch (8), signer (2), kind (1), view (8), height (8) → `network.proofs.evidence.Evidence`."""
+"""+ epoch (8), signer (2), kind (1), view (8), height (8) → `network.proofs.equivocation.Evidence`."""
 CHECKPOINT = b"c"
 """+ height (8) → `network.proofs.checkpoints.KeptCheckpoint`."""
 BATCH = b"q"

@@ -5,15 +5,15 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from tallystick.contracts import reserved_since_ms
-from tallystick.network.proofs.absence import Absence, verify_absence
-from tallystick.network.proofs.windows import WINDOWS_KEY, WINDOWS_MARK, window_start
-from tallystick.network.wire.faults import Refused
+from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
+from tallystick.network.proofs.non_inclusion import Absence, verify_absence
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
+from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.sim.checkers import hold
 from tests.sim.checkers.chain import Model
 from tests.sim.crypto import Bodies

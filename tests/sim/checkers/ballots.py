@@ -7,7 +7,7 @@ Sources: the thesis, figure 3.2 (election safety, leader completeness); `consens
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.accountability.guard import (
+from tallystick.consensus.accountability.double_sign_guard import (
     COMMIT,
     GUARD_RECORD,
     PREPARE,

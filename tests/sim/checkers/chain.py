@@ -12,7 +12,7 @@ from typing import Protocol
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
-from tallystick.network.wire.reasons import BY_NUMBER
+from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Issue, Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ledger import schema

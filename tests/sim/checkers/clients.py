@@ -6,16 +6,16 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, NodeId
-from tallystick.network.wire.signing import batch_digest, held_message
 from tallystick.network.wire.transactions.codec import body_id
+from tallystick.network.wire.vote_signing import batch_digest, held_message
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BadBody, CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BODY_MESSAGE, Forward, Held
-from tallystick.node.storage.memory import MemoryStore
+from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.checkers import Violation, hold
 from tests.sim.checkers.chain import Chain, Model
 from tests.sim.crypto import Bodies, VoteKeys

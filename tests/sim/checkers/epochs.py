@@ -10,7 +10,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from tallystick.consensus.accountability.guard import GUARD_RECORD
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import epoch_of as pbft_epoch_of
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
@@ -22,7 +22,7 @@ from tallystick.consensus.raft.messages import (
     RequestVoteReply,
 )
 from tallystick.consensus.raft.messages import epoch_of as raft_epoch_of
-from tallystick.network.proofs.certificates import (
+from tallystick.network.proofs.quorum_certificates import (
     Certificate,
     crashes_of,
     faults_of,
@@ -35,8 +35,8 @@ from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import Epoch
 from tallystick.network.wire.membership import EpochMembers, MemberEntry, members_digest
-from tallystick.network.wire.signing import Phase, vote_message
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers, Transaction
+from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tests.sim.checkers import hold
 from tests.sim.checkers.ballots import Ballots

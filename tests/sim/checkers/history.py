@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.ids import BodyId
-from tallystick.network.wire.reasons import BY_NUMBER
+from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Issue, Payment, Transaction, Transfer
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.ledger.ledger import Ledger

@@ -8,12 +8,12 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tallystick.network.proofs.findings import SHOWN_FINDINGS
-from tallystick.network.proofs.governed import SCORE_MAX, ScoreRule
+from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
+from tallystick.network.proofs.governance_records import SCORE_MAX, ScoreRule
+from tallystick.network.proofs.hold_records import attested_key
 from tallystick.network.proofs.receipts import Outcome, Status
-from tallystick.network.proofs.waiting import attested_key
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Change, Payment, Subject, Transaction
 from tallystick.node.core.ledger.block_record import BlockRecord, findings_on
 from tallystick.node.core.ledger.ledger import Ledger

@@ -7,16 +7,16 @@ restored guard that any q − 1 answers contain one of theirs, and they have run
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from tallystick.consensus.accountability.guard import GUARD_RECORD, Guard
-from tallystick.consensus.accountability.rollback_check import (
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, Guard
+from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
     Statement,
     knows,
 )
-from tallystick.consensus.pbft import Pbft, statements
+from tallystick.consensus.pbft import Pbft, signed_votes
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, epoch_of
-from tallystick.consensus.raft import Raft, countersigning
+from tallystick.consensus.raft import Raft, countersignatures
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import epoch_of as raft_epoch_of
 from tallystick.network.wire.frames import Channel
@@ -120,7 +120,7 @@ def _held(other: Host, signer: NodeId) -> tuple[int, tuple[Statement, ...]]:
     """The epoch in which this host is, and what it holds of the signer in it."""
     engine = other.core._engine if isinstance(other.core, Replica) else None
     if isinstance(engine, Pbft):
-        return engine._state.setup.epoch, statements.held(engine._state, signer)
+        return engine._state.setup.epoch, signed_votes.held(engine._state, signer)
     if isinstance(engine, Raft):
-        return engine._state.setup.epoch, countersigning.held(engine._state, signer)
+        return engine._state.setup.epoch, countersignatures.held(engine._state, signer)
     return 0, ()

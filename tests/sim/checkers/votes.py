@@ -6,7 +6,7 @@ Every kind of statement is held to it, repeats too: whatever was said once may b
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.accountability.guard import (
+from tallystick.consensus.accountability.double_sign_guard import (
     COMMIT,
     GUARD_RECORD,
     NEW_VIEW,
@@ -25,9 +25,9 @@ from tallystick.consensus.pbft.messages import (
     changes_digest,
     epoch_of,
 )
-from tallystick.network.proofs.certificates import faults_of
+from tallystick.network.proofs.quorum_certificates import faults_of
 from tallystick.network.wire.frames import Channel
-from tallystick.network.wire.signing import Phase
+from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.ledger.block_data import describe
 from tests.sim.checkers import Violation, hold
 from tests.spec.pbft_witness import NotAllowed, Witness

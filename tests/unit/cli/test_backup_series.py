@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from tallystick.node.cli.ledger.keeping import drop_old, next_folder
+from tallystick.cli.ledger.backup_retention import drop_old, next_folder
 
 MONDAY = datetime(2026, 12, 21, 3, 0, tzinfo=UTC)
 

@@ -6,7 +6,7 @@ import shutil
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.node.cli.books import books_app
+from tallystick.cli.books import books_app
 
 
 def init(made, folder, **files):
@@ -21,7 +21,7 @@ def init(made, folder, **files):
 
 @pytest.fixture
 def made(tmp_path):
-    from tallystick.node.cli.founding.founding import Plan, found
+    from tallystick.cli.bootstrap.network_init import Plan, found
 
     found(Plan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
     shutil.rmtree(tmp_path / "net" / "books")
@@ -29,7 +29,7 @@ def made(tmp_path):
 
 
 def test_it_makes_a_folder_that_the_books_can_read(made):
-    from tallystick.node.books.config import load_config
+    from tallystick.services.books.config import load_config
 
     said = init(made, made / "books")
     assert said.exit_code == 0, said.output

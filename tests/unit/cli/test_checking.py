@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.node.commands import node_app
 from tallystick.network.transport.tls import make_identity, spki_hash
-from tallystick.node.cli.founding.founding import Plan, found
-from tallystick.node.cli.running.commands import node_app
-from tallystick.node.compose import compose_node
+from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.testing import free_base_port

@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+from tallystick.cli.bootstrap.network_init import Plan, found
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, Retired
 from tallystick.network.transport.tls import make_identity
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.node.cli.founding.founding import Plan, found
-from tallystick.node.compose import compose_node
+from tallystick.node.composition import compose_node
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.preflight import check_standing, genesis_of
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
-from tallystick.node.runtime.signers import write_vote_key
+from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.leveldb import LevelStore
 
 NOW_MS = 1_700_000_000_000

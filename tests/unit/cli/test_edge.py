@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.node.cli import edge_app, network_app
-from tallystick.wallet.network_file import NetworkFile
+from tallystick.cli import edge_app, network_app
+from tallystick.wallet.transport.network_file import NetworkFile
 
 RUNNER = CliRunner()
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.node.cli.founding.founding import OPERATOR, Plan, found
-from tallystick.node.cli.running import commands as operate
-from tallystick.node.cli.running.commands import node_app
+from tallystick.cli.bootstrap.network_init import OPERATOR, Plan, found
+from tallystick.cli.node import commands as operate
+from tallystick.cli.node.commands import node_app
 
 NOW_MS = 1_700_000_000_000
 DONE: dict[str, object] = {"handed_over": True, "leader": 2, "view": 6}

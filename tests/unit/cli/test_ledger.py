@@ -15,18 +15,18 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.cli import ledger_app
+from tallystick.cli.bootstrap.tokens import issue, load_issuer
+from tallystick.cli.ledger.ledger_source import keys_of
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
-from tallystick.node.api.tokens import Scope
-from tallystick.node.cli import ledger_app
-from tallystick.node.cli.founding.tokens import issue, load_issuer
-from tallystick.node.cli.ledger.opening import keys_of
-from tallystick.node.compose import compose_node
+from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
-from tallystick.node.storage.opening import NodeStore, open_store
-from tallystick.node.upkeep.prune import pruning
-from tallystick.node.upkeep.verify.damaged import read_block
+from tallystick.node.maintenance.prune import pruner
+from tallystick.node.maintenance.verify.checked_reads import read_block
+from tallystick.node.storage.store_factory import NodeStore, open_store
+from tallystick.server.auth.tokens import Scope
 from tests.security.real_node import RealNetwork
 
 RUNNER = CliRunner()
@@ -214,8 +214,8 @@ def archive(grounds: Grounds, data: Path, monkeypatch: pytest.MonkeyPatch) -> It
     before = grounds.member.read_text()
     said = f'[storage]\narchive = "{folder}"\nkeep_days = 0\n'
     grounds.member.write_text(before.replace("[storage]\n", said))
-    monkeypatch.setattr(pruning, "reserved_since_ms", lambda time_ms, _: time_ms)
-    monkeypatch.setattr(pruning, "SEGMENT_BYTES", 1)  # a file for each block, however few there are
+    monkeypatch.setattr(pruner, "reserved_since_ms", lambda time_ms, _: time_ms)
+    monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1)  # a file for each block, however few there are
     try:
         assert document("prune", "--config", grounds.member, "--archive", folder)["files"] > 2
         yield folder
@@ -267,7 +267,7 @@ def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
     found = document("verify", "--config", grounds.observer, "--level", "records", code=3)
     assert [(each["table"], each["height"]) for each in found["findings"]] == [("blocks", 3)]
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("tallystick.node.upkeep.peers.PATIENCE_SECONDS", 0.05)
+        patched.setattr("tallystick.node.maintenance.peer_client.PATIENCE_SECONDS", 0.05)
         alone = run("repair", "--config", grounds.observer)
     assert alone.exit_code == 1
     assert "is damaged or missing, and no peer supplied it" in alone.stderr

@@ -6,17 +6,17 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.cli.ledger.opening import Place, hold, opened
+from tallystick.cli.ledger.ledger_source import Place, hold, opened
+from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
+from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.verify.findings import Depth
+from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.folder_lock import FolderNotWritable
 from tallystick.node.storage.leveldb import LevelStore
-from tallystick.node.upkeep.aside import unfinished
-from tallystick.node.upkeep.verify.findings import Depth
-from tallystick.node.upkeep.verify.verifying import verify
-from tests.unit.storage.test_readable_copy import read_only
-from tests.unit.upkeep.disk import on_disk
-from tests.unit.upkeep.stage import grown, stored
+from tests.unit.node.maintenance.disk import on_disk
+from tests.unit.node.maintenance.stage import grown, stored
+from tests.unit.node.storage.test_temporary_copy import read_only
 
 
 @pytest.fixture

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.node.cli import network_app
-from tallystick.node.cli.founding.founding import Plan, found
-from tallystick.node.cli.founding.spare import prepare_spare
-from tallystick.node.cli.introducing import preparing
+from tallystick.cli import network_app
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.spare_node import prepare_spare
+from tallystick.cli.onboarding import node_setup
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_contents import is_unused, user_entries_below
-from tests.unit.cli.introducing.test_introducing import NOW_MS, prepared
+from tests.unit.cli.onboarding.test_onboarding import NOW_MS, prepared
 from tests.unit.cli.test_books import init
 
 
@@ -58,7 +58,7 @@ def test_a_failed_prepare_leaves_the_volume_as_it_was(
     def disk_full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(preparing, "write_certificate", disk_full)
+    monkeypatch.setattr(node_setup, "write_certificate", disk_full)
     folder = volume(network.parent / "bank-c")
     assert "No space left" in prepared(network, "--host", "192.0.2.7").output
     assert sorted(path.name for path in folder.rglob("*")) == ["#12", "lost+found"]

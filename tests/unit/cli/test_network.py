@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli import network_app, node_app, observer_app
+from tallystick.cli.bootstrap.network_init import bank_name
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.genesis import (
     Genesis,
@@ -17,13 +19,11 @@ from tallystick.network.wire.genesis import (
     genesis_hash,
     validate_genesis,
 )
-from tallystick.node.api.key_sets import load_jwks
-from tallystick.node.api.tokens import Scope, Tokens
-from tallystick.node.cli import network_app, node_app, observer_app
-from tallystick.node.cli.founding.founding import bank_name
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.wallet import keystore
+from tallystick.server.auth.jwks import load_jwks
+from tallystick.server.auth.tokens import Scope, Tokens
+from tallystick.wallet.keys import keystore
 
 RUNNER = CliRunner()
 
@@ -318,7 +318,7 @@ def test_a_network_that_could_not_be_made_leaves_the_folder_for_the_next_try(
         raise OSError(28, "No space left on device", str(folder / "tokens"))
 
     with monkeypatch.context() as patched:
-        patched.setattr("tallystick.node.cli.founding.founding._make_tokens", full)
+        patched.setattr("tallystick.cli.bootstrap.network_init._make_tokens", full)
         result = RUNNER.invoke(network_app, ["init", str(folder), "--members", "1"])
     assert result.exit_code == 1
     assert f"{folder}/tokens: No space left on device" in result.stderr

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.network.proofs.records import (
+from tallystick.network.proofs.state_records import (
     ProvenRecord,
     key_of,
     record_from_bytes,
     record_to_bytes,
     verify_record,
 )
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, Parameters, genesis_from_json
 from tests.security.edge import Reply
 from tests.security.real_node import RealNetwork

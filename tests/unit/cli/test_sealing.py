@@ -9,19 +9,19 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.network.wire.faults import OperationalError
+from tallystick.cli import network_app, node_app
+from tallystick.cli.ledger.commands import ledger_app
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.node.cli import network_app, node_app
-from tallystick.node.cli.ledger.commands import ledger_app
-from tallystick.node.compose import compose_node
+from tallystick.node.composition import compose_node
 from tallystick.node.config import ConfigError, load_config
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.key_rotation import Rekeying, not_yet
 from tallystick.node.storage.key_sources import make_key_file, open_key
 from tallystick.node.storage.keyring import head_of, is_sealed
 from tallystick.node.storage.leveldb import LevelStore
-from tallystick.node.storage.opening import open_store
-from tallystick.node.storage.rekeying import Rekeying, not_yet
-from tallystick.node.storage.sealed_store import SealedStore
+from tallystick.node.storage.store_factory import open_store
 
 RUNNER = CliRunner()
 ROWS = {b"t%04d" % number: b"%d" % number for number in range(700)}

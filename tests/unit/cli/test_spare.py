@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.spare_node import prepare_spare
+from tallystick.cli.node.commands import node_app
+from tallystick.cli.onboarding.add_peer import add_peer
+from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.network.transport.tls import make_identity
 from tallystick.network.wire import bls
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.keys import check_vote_key
-from tallystick.node.cli.founding.founding import Plan, found
-from tallystick.node.cli.founding.spare import prepare_spare
-from tallystick.node.cli.introducing.adding import add_peer
-from tallystick.node.cli.introducing.cards import Card
-from tallystick.node.cli.running.commands import node_app
-from tallystick.node.compose import compose_node
+from tallystick.node.composition import compose_node
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.wallet.cli import members
+from tallystick.wallet.cli import membership
 
 NOW_MS = 1_700_000_000_000
 
@@ -140,7 +140,7 @@ def test_the_commands_say_what_they_need(old: NodeConfig) -> None:
         in shown.output.replace("\n", " ")
     )
     assert (folder / "keys" / "guard").is_file()
-    wrong = CliRunner().invoke(members.app, ["change", "--joining", "7:bank", "--as", "x", "--network", str(Path("none"))])  # fmt: skip
+    wrong = CliRunner().invoke(membership.app, ["change", "--joining", "7:bank", "--as", "x", "--network", str(Path("none"))])  # fmt: skip
     assert wrong.exit_code == 2
 
 
@@ -164,4 +164,4 @@ def test_a_hash_on_the_command_line_has_64_digits(text: str) -> None:
     import typer
 
     with pytest.raises(typer.BadParameter, match="64 hex digits"):
-        members._hash(text)
+        membership._hash(text)

@@ -9,8 +9,8 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.node.cli.founding.founding import Plan, found
-from tallystick.node.cli.running import stalls
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.node import diagnostics
 
 NOW_MS = 1_700_000_000_000
 
@@ -32,7 +32,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(folder: Path, *more: str, command: Callable[..., None] = stalls.why_stalled) -> Result:
+def run(folder: Path, *more: str, command: Callable[..., None] = diagnostics.why_stalled) -> Result:
     app = typer.Typer()
     app.command()(command)
     config = folder / "net" / "nodes" / "bank-a" / "node.toml"
@@ -48,7 +48,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, answer: dict[str, object]) -> lis
         asked.append((path, token))
         return answer
 
-    monkeypatch.setattr(stalls, "ask_node", ask)
+    monkeypatch.setattr(diagnostics, "ask_node", ask)
     return asked
 
 
@@ -122,7 +122,7 @@ SENTENCES = [
 
 
 def listed(folder: Path, *more: str) -> Result:
-    return run(folder, *more, command=stalls.list_evidence)
+    return run(folder, *more, command=diagnostics.list_evidence)
 
 
 def holding(monkeypatch: pytest.MonkeyPatch, *documents: Any, room: int = 99) -> list[str]:
@@ -134,7 +134,7 @@ def holding(monkeypatch: pytest.MonkeyPatch, *documents: Any, room: int = 99) ->
         first = int(path.removeprefix("/v1/evidence?from="))
         return {"evidence": list(documents[first : first + room]), "total": len(documents)}
 
-    monkeypatch.setattr(stalls, "ask_node", ask)
+    monkeypatch.setattr(diagnostics, "ask_node", ask)
     return asked
 
 

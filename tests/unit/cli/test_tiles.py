@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from tallystick.network.proofs.notes import (
+from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
     Note,
     NoteKey,

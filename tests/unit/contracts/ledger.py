@@ -10,12 +10,12 @@ from hashlib import sha256
 from typing import TypeVar
 
 from tallystick.contracts import Account, BlockInput, BlockResult, check_block, execute_block
-from tallystick.contracts.first_state import first_state
-from tallystick.contracts.levels import LEVELS
-from tallystick.contracts.raising import records_of
+from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.upgrade import records_of
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.network.proofs.windows import ENTRY_BYTES
 from tallystick.network.wire.genesis import (
     AssetEntry,
     Genesis,
@@ -35,7 +35,7 @@ from tallystick.network.wire.ids import (
     TxDigest,
 )
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
     Change,
     Decide,

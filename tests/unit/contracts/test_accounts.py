@@ -1,8 +1,8 @@
 """An account's keys can be replaced: by itself, and by the root account of its participant."""
 
-from tallystick.contracts.machine import check_block, work_of
+from tallystick.contracts.state_machine import check_block, work_of
 from tallystick.network.wire.ids import AccountId, ParticipantId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ReplaceKeys
 from tests.unit.contracts.ledger import BANK_A, BANK_B, Ledger, h, reason_of, signed_by, town
 

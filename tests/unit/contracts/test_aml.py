@@ -3,15 +3,15 @@
 import pytest
 
 from tallystick.contracts.aml import Limits, RuleOutcome, active_rules, explain, headroom
-from tallystick.contracts.aml.evaluate import evaluate
-from tallystick.contracts.aml.rule_set import record_of
-from tallystick.contracts.aml.rules.amounts import PaymentCap
-from tallystick.contracts.aml.rules.totals import RollingTotal
-from tallystick.network.proofs.governed import FIRST_LIMITS, FirstLimit, FirstLimits
+from tallystick.contracts.aml.active_limits import record_of
+from tallystick.contracts.aml.evaluation import evaluate
+from tallystick.contracts.aml.rules.per_payment import PaymentCap
+from tallystick.contracts.aml.rules.rolling_total import RollingTotal
+from tallystick.network.proofs.governance_records import FIRST_LIMITS, FirstLimit, FirstLimits
 from tallystick.network.proofs.receipts import Finding, Outcome, Status
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import RuleEntry
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tests.unit.contracts.ledger import (
     CAP,
     HOUR_MS,

@@ -4,9 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts import check_block, execute_block
-from tallystick.contracts.consumption import WINDOWS_PER_BLOCK_MAX
-from tallystick.network.proofs.merkle import Tree
-from tallystick.network.proofs.windows import (
+from tallystick.contracts.replay_protection import WINDOWS_PER_BLOCK_MAX
+from tallystick.network.proofs.expiry_windows import (
     BYTES_ONLY,
     CLOSED_WINDOW,
     ENTRY_BYTES,
@@ -20,9 +19,10 @@ from tallystick.network.proofs.windows import (
     WindowsMark,
     window_key,
 )
-from tallystick.network.wire.faults import InvariantError
+from tallystick.network.proofs.merkle import Tree
+from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.hashing import leaf_hashes
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tests.unit.contracts.ledger import (
     PARAMETERS,
     START_MS,

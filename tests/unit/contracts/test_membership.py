@@ -12,7 +12,7 @@ from tallystick.network.wire import bls, bounds
 from tallystick.network.wire.genesis import EngineName, Genesis
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 from tests.unit.contracts.ledger import (
     BANK_A,
@@ -24,7 +24,7 @@ from tests.unit.contracts.ledger import (
     reason_of,
     signed_by,
 )
-from tests.unit.wire.examples import checkpoint_key
+from tests.unit.network.wire.examples import checkpoint_key
 
 NAMES = {CENTRAL_BANK: "cb", BANK_A: "a", BANK_B: "b"}
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tests.unit.contracts.golden import history
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -8,7 +8,7 @@ from tallystick.contracts import check_block, execute_block, id_reserved_ms, res
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.reasons import BY_NUMBER, RejectReason
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tests.unit.contracts.ledger import Ledger, Town, genesis_of, town
 

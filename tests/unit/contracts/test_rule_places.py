@@ -4,13 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.contracts.aml.evaluate import _REASONS, evaluate
-from tallystick.contracts.aml.explain import _OBSERVES
-from tallystick.contracts.aml.rule_set import (
-    Limits,
-    active_rules,
-)
-from tallystick.network.proofs.governed import FIRST_LIMITS, FirstLimit, FirstLimits
+from tallystick.contracts.aml.active_limits import Limits, active_rules
+from tallystick.contracts.aml.evaluation import _REASONS, evaluate
+from tallystick.contracts.aml.explanations import _OBSERVES
+from tallystick.network.proofs.governance_records import FIRST_LIMITS, FirstLimit, FirstLimits
 from tallystick.network.wire.genesis import RULES_KNOWN
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -38,7 +35,7 @@ def test_a_rule_has_a_finding_with_its_number(rule):
 def test_a_rule_has_a_reason_of_its_own_and_words(rule):
     reason = _REASONS[rule]
     assert f"R{rule:02}" in reason.sentence
-    assert reason.code in (ROOT / "docs/verifier/src/reasons.js").read_text()
+    assert reason.code in (ROOT / "js/src/reasons.js").read_text()
     assert _OBSERVES[rule]
 
 

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts import check_block, execute_block
-from tallystick.contracts.aml.model import ALLOW, HOLD, REPORT
-from tallystick.contracts.aml.rules.scores import NO_SCORE
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REPORT
+from tallystick.contracts.aml.rules.fraud_score import NO_SCORE
 from tallystick.contracts.deadlines import id_reserved_ms
-from tallystick.network.proofs.findings import SHOWN_FINDINGS, Unit
-from tallystick.network.proofs.governed import (
+from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
+from tallystick.network.proofs.governance_records import (
     ROLE,
     RULES_KEY,
     SCORES_OFF,
@@ -19,7 +19,7 @@ from tallystick.network.proofs.governed import (
     role_key,
 )
 from tallystick.network.proofs.receipts import Outcome, Status
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
     Change,

@@ -10,7 +10,7 @@ from tallystick.contracts import (
     first_state,
     participant_key,
 )
-from tallystick.contracts.aml.windows import BUCKETS, Window
+from tallystick.contracts.aml.rolling_window import BUCKETS, Window
 from tallystick.contracts.invariants import check_consumed_once, check_supply
 from tallystick.contracts.state import (
     ACCOUNT,
@@ -23,9 +23,9 @@ from tallystick.contracts.state import (
     Participant,
     own,
 )
-from tallystick.network.proofs.windows import ENTRY_BYTES, WINDOWS_KEY
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES, WINDOWS_KEY
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX, ASSETS_MAX
-from tallystick.network.wire.faults import InvariantError, Refused
+from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.genesis import (
     AssetEntry,
     Genesis,
@@ -35,8 +35,8 @@ from tallystick.network.wire.genesis import (
     genesis_hash,
 )
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.transactions.fields import field_fault, keys_fault
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.field_checks import field_fault, keys_fault
 from tests.unit.contracts.ledger import BANK_A, Ledger, genesis_of, key_of, town
 
 SEED = bytes(range(16))

@@ -9,9 +9,9 @@ import pytest
 
 from benches import amlsim
 from benches.amlsim_file import STEP_MS, once_a_pair, payments_in, with_shuffled_amounts
-from tallystick.network.wire.faults import OperationalError
-from tallystick.node.fraud.judging import by_amount
-from tallystick.node.fraud.views import own_bank
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.evaluation import by_amount
+from tallystick.services.fraud.evaluation_views import own_bank
 
 HEAD = "sourceNodeId,targetNodeId,value,time\n"
 NODES = "nodeid,isFraud,init_balance,fraudStep\n" + "".join(

@@ -43,7 +43,7 @@ def test_every_component_has_its_licence_and_a_place_in_the_graph(wheel: dict[st
 
 @pytest.mark.control("PCI 6.3.2", "the list has files of others that lie in the source")
 def test_the_files_of_others_are_listed_as_the_manual_has_them(wheel: dict[str, Any]) -> None:
-    manual = (components.ROOT / "docs" / "books-pages.md").read_text("utf-8")
+    manual = (components.ROOT / "docs/guides/web-interface.md").read_text("utf-8")
     listed = set()
     for part in components.vendored():
         name = f"{part.group}/{part.name}" if part.group else part.name

@@ -8,12 +8,12 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.restoring import guard_fault
+from tallystick.node.core.recovery import guard_fault
+from tallystick.node.maintenance.verify.findings import Depth
+from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
-from tallystick.node.storage.opening import open_store
-from tallystick.node.upkeep.verify.findings import Depth
-from tallystick.node.upkeep.verify.verifying import verify
+from tallystick.node.storage.store_factory import open_store
 
 ACCOUNTS = 400
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from demos.iso_cross_check import PUBLISHED, Reader
 from demos.iso_day import BICS, Day
-from demos.iso_reading import PUBLISHED, Reader
 from tallystick.network.iso20022.messages import read
 
 

@@ -11,15 +11,15 @@ import typer
 from typer.testing import CliRunner, Result
 
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet import keystore
 from tallystick.wallet.cli import mount
+from tallystick.wallet.keys import keystore
 from tests.unit.wallet.fake_node import FakeNode, Ledger, settling
 from tests.unit.wallet.networks import small_network
 
 PATIENT = """
 from runpy import run_module
 from tallystick.wallet.cli import noting
-from tallystick.wallet.endpoints import PATIENCE
+from tallystick.wallet.transport.endpoints import PATIENCE
 noting.NOTING_S = 120.0
 for limit in ("connect_s", "answer_s"):
     object.__setattr__(PATIENCE, limit, 120.0)

@@ -26,10 +26,21 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from msgspec.structs import replace
 
-from tallystick.network.proofs.absence import AbsenceProof, Neighbour, sought
-from tallystick.network.proofs.certificates import Certificate, CertVote
-from tallystick.network.proofs.document import receipt_to_document, to_document
+from tallystick.network.proofs.expiry_windows import (
+    BYTES_ONLY,
+    CLOSED_WINDOW,
+    TOOK_ID,
+    WINDOWS_KEY,
+    WINDOWS_MARK,
+    ClosedWindow,
+    WindowsMark,
+    window_key,
+    window_start,
+)
+from tallystick.network.proofs.json_format import receipt_to_document, to_document
 from tallystick.network.proofs.merkle import Tree, leaf_hash
+from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, sought
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import (
     BUNDLE,
     OUTCOME,
@@ -43,26 +54,15 @@ from tallystick.network.proofs.receipts import (
 )
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
-from tallystick.network.proofs.windows import (
-    BYTES_ONLY,
-    CLOSED_WINDOW,
-    TOOK_ID,
-    WINDOWS_KEY,
-    WINDOWS_MARK,
-    ClosedWindow,
-    WindowsMark,
-    window_key,
-    window_start,
-)
 from tallystick.network.wire.blocks import Header, Result, link_of
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.signing import Phase, held_message, vote_message
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import body_id, decode, kind_of
-from tallystick.wallet.network_file import EndpointEntry
+from tallystick.network.wire.vote_signing import Phase, held_message, vote_message
+from tallystick.wallet.transport.network_file import EndpointEntry
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork
 
 OPENED = bytes([5]) * 20

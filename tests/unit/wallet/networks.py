@@ -16,8 +16,8 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.wallet.core.build import Terms
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys.signers import LocalSigner
 
 NOW_MS = 1_700_000_000_000
 PARAMETERS = Parameters()

@@ -16,8 +16,8 @@ import pytest
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli import output, sending
-from tallystick.wallet.core import approvals, build
+from tallystick.wallet.cli import output, submission
+from tallystick.wallet.core import approvals, tx_builder
 from tests.unit.wallet.desk import PATIENT, Desk
 from tests.unit.wallet.fake_node import FakeNode, silent
 from tests.unit.wallet.test_client import one_id_once
@@ -39,7 +39,7 @@ def desk(desk: Desk) -> Desk:
 def signed_by_all(desk: Desk) -> Path:
     """An approval that can be sent, as a file."""
     network = desk.network
-    payment = build.transfer(
+    payment = tx_builder.transfer(
         network.terms, account=network.accounts[1], creditor=network.accounts[2], amount="4.00", asset="USD",
         id=PaymentId(bytes(32)), now_ms=time.time_ns() // 1_000_000,
     )  # fmt: skip
@@ -104,7 +104,7 @@ def test_a_fault_of_ours_after_sending_is_not_known_yet_and_no_traceback(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def faulty(node: FakeNode, raws: list[bytes]) -> Any:
-        monkeypatch.setattr("tallystick.wallet.retrying.Retrying._hear", None)
+        monkeypatch.setattr("tallystick.wallet.submission.retry.Retrying._hear", None)
         return silent(node, raws)
 
     desk.node.manner = faulty
@@ -117,7 +117,7 @@ def test_a_fault_of_ours_after_sending_is_not_known_yet_and_no_traceback(
 def test_a_fault_of_ours_in_showing_a_settled_payment_ends_with_0(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sending, "show_outcome", lambda *_: {}["nothing"])
+    monkeypatch.setattr(submission, "show_outcome", lambda *_: {}["nothing"])
     done = desk.run("pay", desk.creditor, "4.00", "USD", "--json")
     assert done.exit_code == 0, done.output
     error = json.loads(done.stdout)["error"]
@@ -165,7 +165,7 @@ def test_an_interruption_before_anything_was_sent_says_so(
     def interrupted(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tallystick.wallet.cli.who.read_secret", interrupted)
+    monkeypatch.setattr("tallystick.wallet.cli.wallet_factory.read_secret", interrupted)
     done = desk.run("pay", desk.creditor, "4.00", "USD")
     assert (done.exit_code, "Nothing was sent" in done.stderr) == (output.INTERRUPTED, True)
     assert desk.node.asked == []

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tallystick.contracts.aml.windows import Window
+from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.state import Account, account_key
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core import account_record
 from tests.unit.wallet.networks import small_network
 

@@ -15,7 +15,7 @@ BLOCK = re.compile(r"```python\n# (?P<name>\w+\.py)[^\n]*\n(?P<code>.*?)```", re
 
 
 def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
-    page = (ROOT / "docs/app.md").read_text("utf-8")
+    page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
     files = {found["name"]: found["code"] for found in BLOCK.finditer(page)}
     assert len(files) == page.count("```python"), "every example names its file"
     for name, code in files.items():

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from tallystick.network.wire.faults import OperationalError
-from tallystick.wallet.app_token import AppToken
+from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.tls import Credentials
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.tls import Credentials
 from tests.issuing import FakeIssuer, issuing
 
 

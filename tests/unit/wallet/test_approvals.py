@@ -3,14 +3,14 @@
 import msgspec
 import pytest
 
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId, TxDigest
 from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
-from tallystick.wallet.core import approvals, build
+from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.approvals import Approval
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.wallet.networks import NOW_MS, small_network
 
 NETWORK = small_network()
@@ -20,7 +20,7 @@ KEYS = (ANNA.key, BEN.key, CLEO.key)
 
 
 def begun(amount: str = "4.00") -> Approval:
-    payment = build.transfer(
+    payment = tx_builder.transfer(
         NETWORK.terms, account=NETWORK.accounts[1], creditor=NETWORK.accounts[2], amount=amount, asset="USD",
         id=PaymentId(bytes(32)), now_ms=NOW_MS,
     )  # fmt: skip

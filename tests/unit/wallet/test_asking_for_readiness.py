@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tallystick.wallet import levels
-from tallystick.wallet.core.levels import ReadyAnswer
-from tallystick.wallet.endpoints import HttpAnswer
+from tallystick.wallet.core.upgrade_readiness import ReadyAnswer
+from tallystick.wallet.reads import protocol_level
+from tallystick.wallet.transport.endpoints import HttpAnswer
 from tests.unit.wallet.test_levels import status
 
 
@@ -35,19 +35,19 @@ def answer(code, body):
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
-    monkeypatch.setattr(levels, "ASK_AGAIN_S", 0)
+    monkeypatch.setattr(protocol_level, "ASK_AGAIN_S", 0)
 
 
 async def test_nodes_that_are_behind_sign_once_they_have_caught_up():
     nodes = Nodes([2], [1, 2], [2], [1, 1, 1, 2])
-    signed, why = await levels.ask_ready(nodes, 3)
+    signed, why = await protocol_level.ask_ready(nodes, 3)
     assert ([each.member for each in signed], why) == ([0, 1, 2, 3], {})
     assert nodes.asked == [1, 2, 1, 4]
 
 
 async def test_a_node_that_stays_behind_is_named_with_its_own_words(monkeypatch):
-    monkeypatch.setattr(levels, "CATCH_UP_S", 0.01)
-    signed, why = await levels.ask_ready(Nodes([2], [2], [2], [1]), 3)
+    monkeypatch.setattr(protocol_level, "CATCH_UP_S", 0.01)
+    signed, why = await protocol_level.ask_ready(Nodes([2], [2], [2], [1]), 3)
     assert (len(signed), why) == (3, {3: "WRONG_LEVEL: the network is at level 1"})
 
 
@@ -61,6 +61,6 @@ async def test_a_node_that_stays_behind_is_named_with_its_own_words(monkeypatch)
     ids=["an older release", "a level is skipped", "it is raised already"],
 )
 async def test_nobody_is_waited_for_where_waiting_cannot_help(nodes):
-    _, why = await levels.ask_ready(nodes, 3)
+    _, why = await protocol_level.ask_ready(nodes, 3)
     assert 3 in why
     assert nodes.asked == [1, 1, 1, 1]

@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 import pytest
 
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Settled
 from tallystick.wallet.errors import BadFile, NotTaken, Unreachable
-from tallystick.wallet.network_file import Balancer, NetworkFile
+from tallystick.wallet.transport.network_file import Balancer, NetworkFile
 from tests.unit.wallet.fake_node import Manner, refusing, settling, silent
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import HASTE, World, decode_unsigned, world

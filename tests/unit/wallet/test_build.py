@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.wallet.core import build, waiting
+from tallystick.wallet.core import hold_builder, tx_builder
 from tests.unit.wallet.networks import NOW_MS, small_network
 
 NETWORK = small_network()
@@ -23,7 +23,7 @@ def transfer(**changes: Any) -> Transfer:
     fields: dict[str, Any] = {
         "account": PAYER, "creditor": CREDITOR, "amount": "4.00", "asset": "USD", "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
-    return build.transfer(NETWORK.terms, **(fields | changes))
+    return tx_builder.transfer(NETWORK.terms, **(fields | changes))
 
 
 def refused(**changes: Any) -> RejectReason:
@@ -82,7 +82,7 @@ def test_bad_fields_are_refused_each_with_its_reason() -> None:
 
 
 def test_an_issue_names_the_same_amounts() -> None:
-    issued = build.issue(
+    issued = tx_builder.issue(
         NETWORK.terms,
         account=NETWORK.accounts[0],
         creditor=PAYER,
@@ -98,7 +98,7 @@ def opened(**changes: Any) -> Any:
     fields: dict[str, Any] = {
         "account": PAYER, "keys": [NETWORK.signers[1].key], "threshold": 1, "tier": 1, "seed": bytes(16), "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
-    return build.open_account(NETWORK.terms, **(fields | changes))
+    return tx_builder.open_account(NETWORK.terms, **(fields | changes))
 
 
 def test_keys_of_a_new_account_are_sorted_and_distinct() -> None:
@@ -123,16 +123,16 @@ def test_new_keys_are_held_to_the_same_bounds() -> None:
     fields: dict[str, Any] = {
         "account": PAYER, "holder": PAYER, "keys": keys[::-1], "threshold": 2, "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
-    made = build.replace_keys(NETWORK.terms, **fields)
+    made = tx_builder.replace_keys(NETWORK.terms, **fields)
     assert (made.holder, made.keys, made.threshold) == (PAYER, tuple(keys), 2)
     changes: dict[str, Any]
     for changes in ({"threshold": 0}, {"threshold": len(keys) + 1}, {"keys": []}, {"holder": b""}):
         with pytest.raises(Refused):
-            build.replace_keys(NETWORK.terms, **(fields | changes))
+            tx_builder.replace_keys(NETWORK.terms, **(fields | changes))
 
 
 def test_as_many_keys_as_the_bound_allows() -> None:
-    from tallystick.wallet.signers import LocalSigner
+    from tallystick.wallet.keys.signers import LocalSigner
 
     keys = [LocalSigner(bytes([index + 1]) * 32).key for index in range(bounds.SIGNATURES_MAX)]
     assert len(opened(keys=keys, threshold=len(keys)).keys) == bounds.SIGNATURES_MAX
@@ -142,11 +142,11 @@ UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 
 
 def test_a_uetr_maps_into_an_id_and_back() -> None:
-    id_ = build.id_from_uetr(UETR)
+    id_ = tx_builder.id_from_uetr(UETR)
     assert id_ == bytes(16) + bytes.fromhex(UETR.replace("-", ""))
-    assert build.uetr_of(id_) == UETR
-    assert build.parse_id(UETR.upper()) == id_
-    assert build.uetr_of(ID) is None
+    assert tx_builder.uetr_of(id_) == UETR
+    assert tx_builder.parse_id(UETR.upper()) == id_
+    assert tx_builder.uetr_of(ID) is None
 
 
 @pytest.mark.parametrize(
@@ -154,14 +154,14 @@ def test_a_uetr_maps_into_an_id_and_back() -> None:
 )
 def test_what_is_not_a_version_4_uuid_is_no_uetr(text: str) -> None:
     with pytest.raises(Refused):
-        build.id_from_uetr(text)
+        tx_builder.id_from_uetr(text)
 
 
 def test_ids_are_hex_or_uetr_or_a_reference() -> None:
-    assert build.parse_id(ID.hex()) == ID
-    assert build.parse_id("0x" + ID.hex().upper()) == ID
-    assert build.parse_id("INV-2025/118") == build.id_from_reference("INV-2025/118")
-    assert build.parse_id("INV-2025/118") != build.parse_id("INV-2025/119")
+    assert tx_builder.parse_id(ID.hex()) == ID
+    assert tx_builder.parse_id("0x" + ID.hex().upper()) == ID
+    assert tx_builder.parse_id("INV-2025/118") == tx_builder.id_from_reference("INV-2025/118")
+    assert tx_builder.parse_id("INV-2025/118") != tx_builder.parse_id("INV-2025/119")
 
 
 @pytest.mark.parametrize(
@@ -177,18 +177,18 @@ def test_ids_are_hex_or_uetr_or_a_reference() -> None:
     ],
 )
 def test_a_reference_in_any_script_is_one_id_however_it_was_typed(written: str, again: str) -> None:
-    assert build.parse_id(written) == build.parse_id(again)
-    assert build.parse_id(written) != build.parse_id(written + "x")
+    assert tx_builder.parse_id(written) == tx_builder.parse_id(again)
+    assert tx_builder.parse_id(written) != tx_builder.parse_id(written + "x")
 
 
 def test_ids_of_references_never_change() -> None:
     """Whoever pays again under the same reference must get the same id."""
     assert (
-        build.parse_id("INV-2025/118").hex()
+        tx_builder.parse_id("INV-2025/118").hex()
         == "3eea870eec5d9be617d2b22f947d56c61f7eb2c200b77efb97d107a509a3f717"
     )
     assert (
-        build.parse_id("Miete März").hex()
+        tx_builder.parse_id("Miete März").hex()
         == "484e2eb257a26bdc0060547474965bcec859225e71e666ae052ad39cafd7d5e3"
     )
 
@@ -208,7 +208,7 @@ def test_ids_of_references_never_change() -> None:
 )
 def test_a_mistyped_id_does_not_become_a_reference(text: str) -> None:
     with pytest.raises(Refused):
-        build.parse_id(text)
+        tx_builder.parse_id(text)
 
 
 def test_two_people_cannot_be_asked_for_where_only_the_bank_itself_decides() -> None:
@@ -217,5 +217,5 @@ def test_two_people_cannot_be_asked_for_where_only_the_bank_itself_decides() -> 
     fields["two_above"] = {"USD": "5000.00"}
     for deciders in ([], [PAYER]):
         with pytest.raises(Refused, match="an account beside its own"):
-            waiting.appoint(NETWORK.terms, deciders=deciders, **fields)
-    assert waiting.appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above
+            hold_builder.appoint(NETWORK.terms, deciders=deciders, **fields)
+    assert hold_builder.appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.history.asking import Asking
+from tallystick.wallet.history.books_http import Asking
 
 
 class Pages(Asking):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tallystick.network.proofs.governed import ScoreRule
+from tallystick.network.proofs.governance_records import ScoreRule
+from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.governing import PlannedChange
 from tests.unit.wallet.test_changes import TownWallet
 
 

@@ -6,24 +6,24 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.proofs.certificates import Certificate
+from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import BlockProof
-from tallystick.network.proofs.records import ProvenRecord, key_of
 from tallystick.network.proofs.state_proof import StateProof
+from tallystick.network.proofs.state_records import ProvenRecord, key_of
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import NodeId, PaymentId
 from tallystick.network.wire.transactions import Change
-from tallystick.wallet.cli.asking import request_valid_for_ms
+from tallystick.wallet._api.governance import PlannedChange, Wish
+from tallystick.wallet.cli.approval_option import request_valid_for_ms
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.build import same_intent
+from tallystick.wallet.core.change_description import Names, sentences_of
 from tallystick.wallet.core.change_file import read_entries
-from tallystick.wallet.core.change_words import Names, sentences_of
+from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.governing import PlannedChange, Wish
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.vectors.levels.playing import ALDER, BIRCH, GOVERNOR, Play
 
 FILE = """\

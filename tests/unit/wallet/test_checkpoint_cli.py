@@ -8,9 +8,9 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.network.proofs.certificates import CertVote
 from tallystick.network.proofs.checkpoints import KeptCheckpoint, document_from_bytes, note_of
-from tallystick.network.proofs.members import MemberSet
+from tallystick.network.proofs.quorum_certificates import CertVote
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
 from tallystick.wallet.cli import checkpoints
 from vectors.examples import Network, vote_key

@@ -14,12 +14,12 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
-from tallystick.network.proofs.document import receipt_to_bytes, receipt_to_document
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.proofs.json_format import receipt_to_bytes, receipt_to_document
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ReplaceKeys
 from tallystick.network.wire.transactions.codec import body_id, decode
-from tallystick.wallet import keystore
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys import keystore
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.wallet.desk import Desk, command
 from tests.unit.wallet.fake_node import (
     OPENED,

@@ -11,17 +11,15 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from tallystick.network.proofs.document import receipt_to_document
-from tallystick.network.wire.faults import OperationalError
+from tallystick.network.proofs.json_format import receipt_to_document
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, decode
-from tallystick.wallet.app_token import AppToken
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.outcomes import Accepted, Expired, Received, Rejected, Settled
-from tallystick.wallet.endpoints import Patience
 from tallystick.wallet.errors import (
     Archived,
     Closed,
@@ -34,8 +32,10 @@ from tallystick.wallet.errors import (
     Untrusted,
     WrongNetwork,
 )
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.tls import Credentials
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.tls import Credentials
 from tests.unit.wallet.fake_node import (
     FakeNode,
     Ledger,
@@ -295,9 +295,9 @@ async def test_the_same_answer_twice_is_the_same_payment(world: World) -> None:
 
 
 def decode_unsigned(wallet: Wallet, world: World, number: int = 0) -> Any:
-    from tallystick.wallet.core import build
+    from tallystick.wallet.core import tx_builder
 
-    return build.transfer(
+    return tx_builder.transfer(
         wallet.terms, account=wallet.account, creditor=world.creditor, amount="4.00", asset="USD",
         id=PaymentId(number.to_bytes(32, "big")), now_ms=world.now_ms, valid_for_ms=10_000,
     )  # fmt: skip

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from tallystick.network.wire.transactions import ChangeMembers
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.cli.option_groups import Group, grouped
-from tallystick.wallet.core.build import parse_id
+from tallystick.wallet.core.tx_builder import parse_id
 from tests.unit.wallet.desk import Desk
 
 Name = Annotated[str, typer.Option("--name")]

@@ -3,10 +3,10 @@
 from tallystick.network.wire.eip712 import Domain, typed_data
 from tallystick.network.wire.transactions import parties_of
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.wallet.cli.outcomes import payment_document
-from tallystick.wallet.core.build import Terms
+from tallystick.wallet.cli.outcome_output import payment_document
+from tallystick.wallet.core.tx_builder import Terms
 from tests.books.ledgers import town_genesis
-from tests.unit.wire.examples import decide
+from tests.unit.network.wire.examples import decide
 
 
 def test_whoever_signs_a_decision_sees_who_is_paid_how_much() -> None:

@@ -9,11 +9,11 @@ import pytest
 from aiohttp import web
 
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet import endpoints as endpoints_module
-from tallystick.wallet.endpoints import PATIENCE, TRY_AGAIN_S, Endpoints, Patience, Silent
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile, load_genesis
-from tallystick.wallet.tls import Credentials
+from tallystick.wallet.transport import endpoints as endpoints_module
+from tallystick.wallet.transport.endpoints import PATIENCE, TRY_AGAIN_S, Endpoints, Patience, Silent
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile, load_genesis
+from tallystick.wallet.transport.tls import Credentials
 from tests.unit.wallet.fake_node import FakeNode, Ledger, tls_files
 from tests.unit.wallet.networks import small_network
 
@@ -149,7 +149,7 @@ def test_bad_genesis_files_are_refused(tmp_path: Path, content: bytes) -> None:
 
 
 def test_a_client_certificate_that_cannot_be_read_says_which(tmp_path: Path) -> None:
-    from tallystick.wallet.tls import pinned_context
+    from tallystick.wallet.transport.tls import pinned_context
 
     certificate, key, _ = tls_files(tmp_path, "bank")
     pinned_context(bytes(32), Credentials(None, certificate, key))

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli import file_questions, pay_file
-from tallystick.wallet.core.attempts import id_text_of_attempt
-from tallystick.wallet.core.build import parse_id
-from tallystick.wallet.core.tables import tables_in
+from tallystick.wallet.cli.payment_file import command, network_lookup
+from tallystick.wallet.core.payment_table import tables_in
+from tallystick.wallet.core.retry_ids import id_text_of_attempt
+from tallystick.wallet.core.tx_builder import parse_id
 from tests.unit.wallet.desk import Desk
 from tests.unit.wallet.fake_node import FakeNode, rejecting
 from tests.unit.wallet.test_client import one_id_once
@@ -79,7 +79,7 @@ def test_ids_that_a_spreadsheet_changed_on_the_way_are_known_without_a_journal(d
 def test_of_a_long_list_some_lines_tell_that_all_ids_were_changed(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(file_questions, "RESPELLED_MAX", 4)
+    monkeypatch.setattr(network_lookup, "RESPELLED_MAX", 4)
     path = desk.file(*(f"{n:04},{desk.creditor},{n}.00,USD" for n in range(1, 10)))
     pay(desk, path)
     go_to_another_computer(desk)
@@ -208,7 +208,7 @@ def test_what_a_colleague_paid_before_his_computer_broke_down_gets_its_reference
     save_as(path, "700.00", "7.00")
     pay(desk, path, "--pay-rejected")
     go_to_another_computer(desk)
-    monkeypatch.setattr(pay_file, "note_references", note)
+    monkeypatch.setattr(command, "note_references", note)
     pay(desk, path, "--pay-rejected")
     assert told == {"0001", "0002/again-1"}
 

@@ -10,13 +10,13 @@ import pytest
 
 from tallystick.network.proofs.statement_file import totals_of
 from tallystick.network.transport.tls import spki_hash
-from tallystick.node.books.past_proofs.making import make_proofs
+from tallystick.services.books.historical_proofs.replay import make_proofs
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.cli.history import _show, line_of
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.endpoints import Patience
 from tallystick.wallet.errors import BadFile, Denied, NotTaken, Unreachable
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile
+from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.books.ledgers import ALDER, Town, everyday
 from tests.books.stage import BooksStage
 from tests.books.workbooks import sheets_in
@@ -62,7 +62,7 @@ async def test_a_history_says_what_moved_and_why_something_did_not(alice, day):
 
 async def test_pages_join_into_the_whole_history(alice, monkeypatch):
     whole = await alice.history(limit=1_000)
-    monkeypatch.setattr("tallystick.wallet.history.asking.PAGE_MAX", 3)
+    monkeypatch.setattr("tallystick.wallet.history.books_http.PAGE_MAX", 3)
     assert await alice.history(limit=1_000) == whole
     assert await alice.history(limit=1_000, newest_first=False) == whole[::-1]
     assert await alice.history(limit=2, before=whole[1].place) == whole[2:4]

@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.checking import outcome_of
 from tallystick.wallet.core.outcomes import Interim, Settled, is_final
-from tallystick.wallet.core.signed import seal
+from tallystick.wallet.core.signed_transaction import seal
 from tallystick.wallet.errors import OutcomeUnknown, Untrusted
-from tallystick.wallet.retrying import prove_expired
+from tallystick.wallet.submission.retry import prove_expired
+from tallystick.wallet.verification.response_checks import outcome_of
 from tests.unit.wallet.fake_node import queueing, rejecting, settling
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import HASTE, World

@@ -8,7 +8,7 @@ import typer
 from typer.testing import CliRunner, Result
 
 from tallystick.wallet.cli import iso
-from tests.unit.iso20022.samples import document, one, with_header
+from tests.unit.network.iso20022.samples import document, one, with_header
 
 
 def run(*words: object) -> Result:

@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from tallystick.wallet import keystore
 from tallystick.wallet.errors import BadFile, BadKeystore, NoRights
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.secret_file import read_secret_text
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys import keystore
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 SECRET = bytes(range(1, 33))
 

@@ -9,16 +9,16 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec import structs
 
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.wallet.checking import Checker, outcome_of
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.history import _show, line_of
-from tallystick.wallet.cli.outcomes import outcome_document, show_outcome
-from tallystick.wallet.cli.records import _labelled
+from tallystick.wallet.cli.outcome_output import outcome_document, show_outcome
+from tallystick.wallet.cli.state_records import _labelled
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.endpoints import PATIENCE
-from tallystick.wallet.history import listening
+from tallystick.wallet.history import event_stream
 from tallystick.wallet.history.entries import Entry
+from tallystick.wallet.transport.endpoints import PATIENCE
+from tallystick.wallet.verification.response_checks import Checker, outcome_of
 from tests.books.liar import Liar
 from tests.unit.wallet.test_lying_books import alice, day, folder, liar, stage
 
@@ -108,8 +108,8 @@ async def test_events_of_a_later_type_are_only_a_sign_of_life(
     async def events(*_: object) -> AsyncIterator[tuple[str, bytes, str]]:
         yield "cycle", b"not JSON", "7-0"
 
-    monkeypatch.setattr(listening, "_events", events)
-    stream = listening.Listening(alice.network.books, alice.endpoints.credentials, PATIENCE)
+    monkeypatch.setattr(event_stream, "_events", events)
+    stream = event_stream.Listening(alice.network.books, alice.endpoints.credentials, PATIENCE)
     path = f"/v1/accounts/{alice.account.hex()}/stream"
     assert [each async for each in stream._connected(alice.network.books[0], path)] == [None]
     assert stream.place == "7-0"

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.network.wire.reasons import FIRST_BY_NUMBER, RejectReason, reason_of
-from tallystick.wallet.checking import Checker
+from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason, reason_of
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
+from tallystick.wallet.verification.response_checks import Checker
 from tests.verifier.published import PUBLISHED, file_of, genesis_of
 
 

@@ -6,17 +6,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts.levels import LEVELS, meaning_of
-from tallystick.contracts.raising import ready_wanted
-from tallystick.network.proofs.members import MemberSet
+from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.upgrade import ready_wanted
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import Epoch, NodeId, PaymentId
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.network.wire.signing import ready_message
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.wallet.answers import StatusAnswer
-from tallystick.wallet.cli.levels import KeptRaise
-from tallystick.wallet.core import approvals, build
-from tallystick.wallet.core.levels import (
+from tallystick.network.wire.vote_signing import ready_message
+from tallystick.wallet.cli.protocol_upgrade import KeptRaise
+from tallystick.wallet.core import approvals, tx_builder
+from tallystick.wallet.core.signed_transaction import seal
+from tallystick.wallet.core.upgrade_readiness import (
     BRINGS,
     Readiness,
     ReadyAnswer,
@@ -26,10 +26,10 @@ from tallystick.wallet.core.levels import (
     to_bytes,
     wanted_of,
 )
-from tallystick.wallet.core.signed import seal
 from tallystick.wallet.errors import NotSent, Unreachable
-from tallystick.wallet.levels import network_level
-from tallystick.wallet.node_reader import NodeStatus
+from tallystick.wallet.reads.node_reader import NodeStatus
+from tallystick.wallet.reads.protocol_level import network_level
+from tallystick.wallet.transport.responses import StatusAnswer
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
 
 MEANING = meaning_of(LEVELS[2])
@@ -126,10 +126,10 @@ def test_a_raise_is_valid_for_no_longer_than_what_the_members_signed(network: Sm
         "id": PaymentId(bytes(32)),
         "now_ms": NOW_MS,
     }
-    made = build.raise_level(network.terms, ready=found(network, *answers), **names)
+    made = tx_builder.raise_level(network.terms, ready=found(network, *answers), **names)
     assert (made.level, made.meaning, made.valid_until_ms) == (2, MEANING, until_ms)
     with pytest.raises(NotSent) as refused:
-        build.raise_level(network.terms, ready=found(network, *answers[:3]), **names)
+        tx_builder.raise_level(network.terms, ready=found(network, *answers[:3]), **names)
     assert refused.value.reason is RejectReason.TOO_FEW_READY
 
 
@@ -140,7 +140,7 @@ def test_a_raise_whose_end_is_not_known_lies_in_a_file_that_can_be_sent_again(
     monkeypatch.chdir(tmp_path)
     answers = [signed(network, member) for member in range(4)]
     names: dict[str, Any] = {"account": network.accounts[0], "id": PaymentId(bytes(32)), "now_ms": NOW_MS}  # fmt: skip
-    bare = build.raise_level(network.terms, ready=found(network, *answers), **names)
+    bare = tx_builder.raise_level(network.terms, ready=found(network, *answers), **names)
     sealed = seal(approvals.signed_by(bare, network.digester.digest(bare), network.signers[0]), network.digester)  # fmt: skip
     kept = KeptRaise(2, network.digester)
     kept.write(sealed)

@@ -13,10 +13,10 @@ import pytest
 from msgspec.structs import fields
 
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.endpoints import Patience
 from tallystick.wallet.errors import Denied, Unreachable, Untrusted
 from tallystick.wallet.history import entries
 from tallystick.wallet.history.entries import Entry, LineAnswer, PartyAnswer
+from tallystick.wallet.transport.endpoints import Patience
 from tests.books.ledgers import Everyday, everyday
 from tests.books.liar import Liar, changed, truth
 from tests.books.stage import BooksStage

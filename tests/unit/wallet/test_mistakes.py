@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.endpoints import Patience
 from tallystick.wallet.errors import BadFile, BadKeystore, NotSent, Unreachable
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.unit.wallet.networks import small_network
 
 NETWORK = small_network()

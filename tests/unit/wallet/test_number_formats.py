@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from tallystick.wallet.core.number_formats import is_date, shown
+from tallystick.wallet.tabular.number_formats import is_date, shown
 
 ACCOUNTING = '_-* #,##0.00\\ "€"_-;\\-* #,##0.00\\ "€"_-;_-* "-"??\\ "€"_-;_-@_-'
 

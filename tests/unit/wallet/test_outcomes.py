@@ -5,14 +5,12 @@ from decimal import Decimal
 
 import pytest
 
-from tallystick.network.proofs.document import receipt_to_bytes
+from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.reasons import RejectReason
-from tallystick.wallet import evidence
-from tallystick.wallet.checking import Checker, outcome_of
-from tallystick.wallet.core import approvals, build
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.outcomes import (
     DeadlineEvidence,
     Expired,
@@ -21,8 +19,10 @@ from tallystick.wallet.core.outcomes import (
     Settled,
     before,
 )
-from tallystick.wallet.core.signed import Signed, seal
+from tallystick.wallet.core.signed_transaction import Signed, seal
 from tallystick.wallet.errors import BadProof, NotSent, NotTaken, WalletError
+from tallystick.wallet.verification import proof_files
+from tallystick.wallet.verification.response_checks import Checker, outcome_of
 from tests.unit.wallet.fake_node import Ledger
 from tests.unit.wallet.networks import NOW_MS, small_network
 
@@ -32,7 +32,7 @@ EXPONENTS = {"USD": 2}
 
 
 def sealed() -> Signed:
-    transaction = build.transfer(
+    transaction = tx_builder.transfer(
         NETWORK.terms, account=PAYER, creditor=PAYEE, amount="4.00", asset="USD", id=PaymentId(bytes(32)), now_ms=NOW_MS
     )  # fmt: skip
     digest = NETWORK.digester.digest(transaction)
@@ -102,8 +102,8 @@ def test_the_checker_knows_the_networks_decimals() -> None:
 
 @pytest.mark.parametrize(
     "wrong",
-    [lambda: build.parse_account("x"), lambda: build.parse_id(" "), lambda: NETWORK.terms.minor("1", "XYZ"),
-     lambda: approvals.from_bytes(b"{}", NETWORK.digester), lambda: build.account_keys((), 1)],
+    [lambda: tx_builder.parse_account("x"), lambda: tx_builder.parse_id(" "), lambda: NETWORK.terms.minor("1", "XYZ"),
+     lambda: approvals.from_bytes(b"{}", NETWORK.digester), lambda: tx_builder.account_keys((), 1)],
 )  # fmt: skip
 def test_refusals_of_the_core_are_the_sdks_own_errors_and_refused_too(wrong) -> None:
     with pytest.raises(NotSent) as caught:
@@ -115,7 +115,7 @@ def test_refusals_of_the_core_are_the_sdks_own_errors_and_refused_too(wrong) -> 
     assert isinstance(caught.value.facts, dict)
 
 
-@pytest.mark.parametrize("read", [evidence.receipt_from_bytes, evidence.absence_from_bytes])
+@pytest.mark.parametrize("read", [proof_files.receipt_from_bytes, proof_files.absence_from_bytes])
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1, 2", b"\xff\xfe", b"[" * 10_000])
 def test_a_file_that_is_no_proof_is_an_error_of_the_sdk_and_refused_too(read, data: bytes) -> None:
     with pytest.raises(BadProof) as caught:
@@ -129,4 +129,4 @@ def test_a_receipts_file_is_read() -> None:
     ledger, ours = Ledger(NETWORK), sealed()
     ledger.order([ours.raw])
     receipt = ledger.receipts[ours.reference.body_id]
-    assert evidence.receipt_from_bytes(receipt_to_bytes(receipt)) == receipt
+    assert proof_files.receipt_from_bytes(receipt_to_bytes(receipt)) == receipt

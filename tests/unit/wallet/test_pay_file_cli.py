@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet import bulk, client
-from tallystick.wallet.cli import earlier, file_desk, pay_file
-from tallystick.wallet.cli.journal import Journal
+from tallystick.wallet import client
+from tallystick.wallet.cli.payment_file import command, loader
+from tallystick.wallet.cli.payment_file import duplicate_detection as earlier
+from tallystick.wallet.cli.payment_file.journal import Journal
+from tallystick.wallet.submission import bulk
 from tests.unit.wallet.desk import Desk
 from tests.unit.wallet.fake_node import FakeNode, rejecting, settling, silent
 from tests.unit.wallet.test_client import one_id_once
@@ -96,7 +98,7 @@ def test_a_card_number_is_no_id_unless_it_was_paid_before(
     once = desk.run("pay", desk.creditor, "5.00", "USD", "--id", "4111111111111111")
     assert (once.exit_code, "payment card number (…1111)" in once.output) == (2, True)
     with monkeypatch.context() as earlier:  # a release that took it
-        earlier.setattr(file_desk, "card_numbers_among", lambda _: [])
+        earlier.setattr(loader, "card_numbers_among", lambda _: [])
         assert pay(desk, path)[0] == 0
     assert pay(desk, path)[0] == 0
     path.with_name(f"{path.name}.journal").unlink()
@@ -314,7 +316,7 @@ def test_a_person_is_asked_whether_these_are_new_payments(
     pay(desk, path)
     days_later(monkeypatch)
     copy = save_as(path, "", "", "copy.csv")
-    monkeypatch.setattr(pay_file, "is_somebody_there", lambda: True)
+    monkeypatch.setattr(command, "is_somebody_there", lambda: True)
     done = desk.run("pay", "--file", str(copy), input=f"{answer}\n")
     assert "Are these new payments?" in done.stderr
     assert (done.exit_code, len(set(desk.node.asked))) == (code, sent)

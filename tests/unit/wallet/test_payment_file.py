@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.wallet.core import build, payment_file, tables
+from tallystick.wallet.core import payment_file, payment_table, tx_builder
 from tallystick.wallet.core.payment_file import PaymentFile, parse
 from tests.unit.wallet.networks import small_network
 
@@ -33,8 +33,8 @@ def test_a_good_file() -> None:
     assert file.faults == ()
     assert [line.number for line in file.lines] == [2, 4, 5]
     assert [line.amount_minor for line in file.lines] == [400, 7, 1]
-    assert file.lines[0].id == build.id_from_reference("INV-1")
-    assert file.lines[1].id == build.id_from_uetr(uetr)
+    assert file.lines[0].id == tx_builder.id_from_reference("INV-1")
+    assert file.lines[1].id == tx_builder.id_from_uetr(uetr)
     assert {line.account for line in file.lines} == {PAYER}
 
 
@@ -169,5 +169,5 @@ def test_a_file_has_its_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     lines = [f"a{number},{CREDITOR.hex()},1,USD" for number in range(4)]
     assert read(*lines[:3]).faults == ()
     assert "more than 3 payments" in faults(*lines)[0]
-    monkeypatch.setattr(tables, "FILE_BYTES_MAX", 10)
+    monkeypatch.setattr(payment_table, "FILE_BYTES_MAX", 10)
     assert "larger than 10 bytes" in str(parse(b"x" * 11, NETWORK.terms, PAYER).faults[0])

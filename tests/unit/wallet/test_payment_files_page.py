@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.columns import KNOWN
+from tallystick.wallet.core.payment_columns import KNOWN
 from tallystick.wallet.core.payment_file import parse
 from tests.unit.wallet.desk import Desk
 from tests.unit.wallet.fake_node import FakeNode, settling
 from tests.unit.wallet.networks import small_network
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "payment-files.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/guides/payment-files.md"
 BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 REFUSED = re.compile(r"^\| `([^`]+)` \| (\w+) \| (.+) \|$", re.MULTILINE)
 

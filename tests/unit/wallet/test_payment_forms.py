@@ -5,8 +5,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from tallystick.wallet.core import build, columns, delimited, packed_parts, workbook
+from tallystick.wallet.core import payment_columns, tx_builder
 from tallystick.wallet.core.payment_file import PaymentFile, parse
+from tallystick.wallet.tabular import csv_reader, xlsx_reader, zip_parts
 from tests.unit.wallet import workbooks
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.workbooks import cell
@@ -26,7 +27,7 @@ def read(content: str | bytes, ignored: Sequence[str] = ()) -> PaymentFile:
 def paid(file: PaymentFile) -> tuple[tuple[str, int, str], ...]:
     assert file.faults == ()
     assert {line.creditor.hex() for line in file.lines} <= {CREDITOR}
-    assert all(line.id == build.parse_id(line.id_text) for line in file.lines)
+    assert all(line.id == tx_builder.parse_id(line.id_text) for line in file.lines)
     return tuple((line.id_text, line.amount_minor, line.asset) for line in file.lines)
 
 
@@ -159,7 +160,7 @@ def test_a_note_may_run_over_several_lines_and_hides_no_payment() -> None:
 
 
 def test_a_note_has_as_many_lines_as_a_cell_may_have(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delimited, "CELL_LINES_MAX", 3)
+    monkeypatch.setattr(csv_reader, "CELL_LINES_MAX", 3)
     head = f"id,creditor,amount,asset,note\na,{CREDITOR},4,USD,"
     assert paid(read(head + '"1\n2\n3"\n', ["note"])) == (("a", 400, "USD"),)
     assert "line 2: not CSV" in str(read(head + '"1\n2\n3\n4"\n', ["note"]).faults[0])
@@ -190,22 +191,22 @@ def test_totals_and_ids_that_a_spreadsheet_shortened_are_named() -> None:
 
 def test_files_of_another_kind_are_named() -> None:
     assert "no line names the columns" in fault(b"\x89PNG\r\n\x1a\n" + bytes(range(256)))
-    assert "save it as .xlsx" in fault(workbook.OLD_OR_LOCKED + bytes(100))
-    assert "not a workbook" in fault(workbook.ZIP + bytes(100))
+    assert "save it as .xlsx" in fault(xlsx_reader.OLD_OR_LOCKED + bytes(100))
+    assert "not a workbook" in fault(xlsx_reader.ZIP + bytes(100))
     assert "not a workbook" in fault(workbooks.packed({"mimetype": "application/vnd.oasis"}))
 
 
 def test_a_text_has_as_many_lines_as_a_spreadsheet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delimited, "LINES_MAX", 6)
+    monkeypatch.setattr(csv_reader, "LINES_MAX", 6)
     assert paid(read(CSV + "\n")) == PAYMENTS
     assert "more than 6 lines" in fault(CSV + "\n\n")
-    monkeypatch.setattr(delimited, "LINE_LENGTH_MAX", 70)
+    monkeypatch.setattr(csv_reader, "LINE_LENGTH_MAX", 70)
     assert paid(read(CSV)) == PAYMENTS
     assert "line 2: longer than 70 characters" in fault(CSV.replace("0001", "0" * 27))
 
 
 def test_the_header_is_looked_for_below_titles(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(columns, "TITLE_ROWS_MAX", 2)
+    monkeypatch.setattr(payment_columns, "TITLE_ROWS_MAX", 2)
     assert paid(read("title\n" + CSV)) == PAYMENTS
     assert "no line names the columns" in fault("title\ntitle\n" + CSV)
 
@@ -248,10 +249,10 @@ def test_a_cell_that_shows_something_else_than_it_holds_is_refused(
 
 
 def test_a_sheet_is_read_up_to_its_last_column(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workbook, "COLUMNS_MAX", 4)
+    monkeypatch.setattr(xlsx_reader, "COLUMNS_MAX", 4)
     sheet = workbooks.workbook([(*HEAD, "note"), ["a", CREDITOR, 4, "USD", "far away"]])
     assert paid(read(sheet)) == (("a", 400, "USD"),)
-    monkeypatch.setattr(workbook, "COLUMNS_MAX", 3)
+    monkeypatch.setattr(xlsx_reader, "COLUMNS_MAX", 3)
     assert "missing columns: asset" in fault(sheet)
 
 
@@ -292,7 +293,7 @@ def test_rows_that_nobody_sees_stop_the_file_by_their_numbers(
     said = str(file.faults[0])
     assert said.startswith("row 4: hidden or filtered out, and not empty: row 4, 6 to 7. If")
     assert "copy what is visible into a new file" in said
-    monkeypatch.setattr(columns, "HIDDEN_NAMED_MAX", 1)
+    monkeypatch.setattr(payment_columns, "HIDDEN_NAMED_MAX", 1)
     assert "row 4, …. If" in fault(workbooks.workbook(sheet, hidden_rows=(4, 6)))
     assert len(read(workbooks.workbook(sheet, hidden_rows=(1, 9, 10))).lines) == 6
 
@@ -310,15 +311,15 @@ def test_a_hidden_column_that_would_be_read_stops_the_file() -> None:
 def test_a_workbook_that_unpacks_to_far_more_than_its_size_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bomb = workbooks.packed({"xl/workbook.xml": bytes(packed_parts.UNPACKED_BYTES_MAX + 1)})
+    bomb = workbooks.packed({"xl/workbook.xml": bytes(zip_parts.UNPACKED_BYTES_MAX + 1)})
     assert len(bomb) < 200_000
     assert "unpacks to more than" in fault(bomb)
     small = workbooks.workbook([HEAD, ["a", CREDITOR, 4, "USD"]])
     grown = '<!DOCTYPE w [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;">]>'
     assert "not a workbook" in fault(workbooks.workbook([HEAD], extra=grown))
-    monkeypatch.setattr(packed_parts, "ELEMENTS_MAX", 10)
+    monkeypatch.setattr(zip_parts, "ELEMENTS_MAX", 10)
     assert "more than 10 elements" in fault(small)
-    monkeypatch.setattr(packed_parts, "DEPTH_MAX", 2)
+    monkeypatch.setattr(zip_parts, "DEPTH_MAX", 2)
     assert "not a workbook" in fault(small)
 
 

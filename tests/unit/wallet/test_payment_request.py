@@ -11,12 +11,12 @@ from msgspec import structs
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.badge import Badge
+from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, amount_to_pay
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.history.entries import Entry
-from tallystick.wallet.network_file import EndpointEntry, NetworkFile
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.unit.wallet.networks import NOW_MS, small_network
 
 NETWORK = small_network()

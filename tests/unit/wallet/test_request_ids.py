@@ -5,7 +5,7 @@ from contextvars import copy_context
 import pytest
 
 from tallystick import request_id
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import NotTaken
 from tests.unit.wallet.fake_node import refusing, settling, silent

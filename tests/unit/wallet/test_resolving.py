@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.absence import verify_absence
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.proofs.non_inclusion import verify_absence
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
-from tallystick.wallet.core.signed import Signed
+from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotTaken, OutcomeUnknown
 from tests.unit.wallet.fake_node import settling, silent
 from tests.unit.wallet.networks import NOW_MS, small_network
@@ -29,15 +29,15 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 
 
 def signed(wallet: Wallet, world: World, **changes: Any) -> Signed:
-    from tallystick.wallet.core import build
+    from tallystick.wallet.core import tx_builder
 
-    draft = build.transfer(
+    draft = tx_builder.transfer(
         wallet.terms,
         account=wallet.account,
         creditor=world.creditor,
         amount="4.00",
         asset="USD",
-        id=changes.pop("id", None) or build.parse_id("INV-7"),
+        id=changes.pop("id", None) or tx_builder.parse_id("INV-7"),
         now_ms=NOW_MS,
         valid_for_ms=changes.pop("valid_for_ms", 600_000),
         settle_by_ms=0,
@@ -67,7 +67,7 @@ async def test_what_was_never_ordered_is_proven_so_by_one_node(world: World) -> 
 
 
 def wallet_names(wallet: Wallet, one: Signed) -> Any:
-    from tallystick.wallet.core.signed import names_of
+    from tallystick.wallet.core.signed_transaction import names_of
 
     return names_of(decode(one.raw), wallet.digester)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.wallet.core.respelled import former_spellings, is_respelled, marks_of
+from tallystick.wallet.core.reformatted_ids import former_spellings, is_respelled, marks_of
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotSent, Unreachable
-from tallystick.wallet.root_keys import REMEMBERED_MS
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.verification.payee_credentials import REMEMBERED_MS
 from tests.unit.wallet.fake_node import settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM

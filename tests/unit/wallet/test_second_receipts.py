@@ -5,15 +5,15 @@ from functools import cache
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.document import receipt_to_document
+from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.receipts import Bundle2, BundleItem2, without_findings
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
-from tallystick.wallet.checking import Checker
+from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.wallet.core.outcomes import Rejected, Settled, headroom_minor
-from tallystick.wallet.core.signed import Signed, unseal
+from tallystick.wallet.core.signed_transaction import Signed, unseal
 from tallystick.wallet.errors import Untrusted
+from tallystick.wallet.verification.response_checks import Checker
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, Town
 from tests.books.waiting import waiting_town
 

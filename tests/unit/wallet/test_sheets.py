@@ -6,8 +6,8 @@ from zipfile import ZipFile
 
 import pytest
 
-from tallystick.wallet.core import open_document
 from tallystick.wallet.core.payment_file import PaymentFile, parse
+from tallystick.wallet.tabular import ods_reader
 from tests.unit.wallet import workbooks
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.workbooks import cell, shown
@@ -178,7 +178,7 @@ def test_comments_repeated_cells_and_hidden_parts_of_such_a_sheet(
     column = '<table:table-column table:number-columns-repeated="3"/><table:table-column table:visibility="collapse"/>'
     assert "the column 'asset' is hidden" in str(one(workbooks.open_document([HEAD, row], columns=column)))  # fmt: skip
     assert "2 sheets have payments" in str(one(workbooks.open_document([HEAD, row], [HEAD, row])))
-    monkeypatch.setattr(open_document, "ROWS_MAX", 1)
+    monkeypatch.setattr(ods_reader, "ROWS_MAX", 1)
     assert read(workbooks.open_document([HEAD, row])).lines == ()
 
 

@@ -8,8 +8,8 @@ from tallystick.network.wire.eip712 import typed_data
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.keys import is_low_s, verify_spend
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transaction, Transfer
-from tallystick.wallet.core import approvals, build
-from tallystick.wallet.signers import LocalSigner
+from tallystick.wallet.core import approvals, tx_builder
+from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.wallet.networks import NOW_MS, small_network
 
 NETWORK = small_network()
@@ -21,9 +21,9 @@ ID = PaymentId(bytes(range(32)))
 def one_of_each() -> tuple[Transfer, Issue, OpenAccount]:
     terms, (issuer, payer, creditor) = NETWORK.terms, NETWORK.accounts
     return (
-        build.transfer(terms, account=payer, creditor=creditor, amount="4.00", asset="USD", id=ID, now_ms=NOW_MS, settle_by_ms=NOW_MS + 1),
-        build.issue(terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS),
-        build.open_account(terms, account=payer, keys=[SIGNER.key], threshold=1, tier=2, seed=bytes(range(16)), id=ID, now_ms=NOW_MS),
+        tx_builder.transfer(terms, account=payer, creditor=creditor, amount="4.00", asset="USD", id=ID, now_ms=NOW_MS, settle_by_ms=NOW_MS + 1),
+        tx_builder.issue(terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS),
+        tx_builder.open_account(terms, account=payer, keys=[SIGNER.key], threshold=1, tier=2, seed=bytes(range(16)), id=ID, now_ms=NOW_MS),
     )  # fmt: skip
 
 

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.cli import mount
-from tests.unit.proofs.test_statement import kept, statement
+from tests.unit.network.proofs.test_statement_verifier import kept, statement
 
 
 def verify(folder, *words):

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.wallet.errors import BadFile, NotSent, Untrusted
-from tallystick.wallet.history.proving import check_period
-from tests.unit.proofs.test_statement import kept, statement
+from tallystick.wallet.history.receipt_checks import check_period
+from tests.unit.network.proofs.test_statement_verifier import kept, statement
 
 HAWAII = "Pacific/Honolulu"
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.document import receipt_to_bytes
-from tallystick.network.terminal import Patient
+from tallystick.common.terminal_output import Patient
+from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.cli.output import show_table
 from tallystick.wallet.cli.proof_files import read_proof

@@ -13,9 +13,9 @@ import pytest
 from tallystick import LocalSigner, Settled
 from tallystick.errors import Closed, OutcomeUnknown, WalletError
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet import loop_thread
+from tallystick.wallet import event_loop_thread
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.loop_thread import LoopThread
+from tallystick.wallet.event_loop_thread import LoopThread
 
 ORDERS = 24
 
@@ -175,7 +175,7 @@ def test_forked_processes_pay_by_connections_of_their_own(network: RunningNetwor
 def test_a_loop_that_was_too_busy_to_rest_for_a_fork_goes_on(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(loop_thread, "REST_S_MAX", 0.0)
+    monkeypatch.setattr(event_loop_thread, "REST_S_MAX", 0.0)
     loop, busy, forked = LoopThread(lambda: None), threading.Event(), threading.Event()
     loop._loop.call_soon_threadsafe(lambda: (busy.set(), forked.wait()))
     busy.wait()

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.wire.reasons import RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
-from tallystick.wallet.core.signed import Signed
+from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Archived, NotSent, Unreachable
-from tallystick.wallet.network_file import NetworkFile
-from tallystick.wallet.used_ids import NoOutcome, Word
+from tallystick.wallet.submission.used_ids import NoOutcome, Word
+from tallystick.wallet.transport.network_file import NetworkFile
 from tests.unit.wallet.fake_node import FakeNode, rejecting, settling
 from tests.unit.wallet.networks import NOW_MS, small_network
 from tests.unit.wallet.test_client import HASTE, World

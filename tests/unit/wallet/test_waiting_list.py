@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.node.books.api import watching
+from tallystick.services.books.api import block_waiters
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.history import asking
+from tallystick.wallet.history import books_http
 from tests.books.ledgers import CAP_MINOR
 from tests.books.stage import BooksStage
 from tests.books.waiting import waiting_town
@@ -26,15 +26,15 @@ async def test_books_get_time_for_the_newest_block_and_then_tell_what_they_have(
     def time_is_over(*_: object) -> None:
         raise TimeoutError
 
-    monkeypatch.setattr(watching, "WAIT_S", 120)
-    monkeypatch.setattr(asking, "ANSWER_S", 120)
+    monkeypatch.setattr(block_waiters, "WAIT_S", 120)
+    monkeypatch.setattr(books_http, "ANSWER_S", 120)
     with BooksStage(tmp_path, town) as stage:
         async with Wallet(network_of(stage), None, None, stage.bank(day.officer)) as officer:
             books = officer.books
             monkeypatch.setattr(books._nodes, "height", height_of_nodes)
             (new,) = town.seal(town.may_wait(day.alice, day.bob, CAP_MINOR + 9))
             with monkeypatch.context() as behind:
-                behind.setattr(watching.Watch, "wait", time_is_over)
+                behind.setattr(block_waiters.Watch, "wait", time_is_over)
                 assert [each.digest for each in await books.cases()] == [old]
 
             asked = asyncio.gather(books.cases(), books.case(new.digest))

@@ -6,20 +6,20 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.findings import Finding2, ShownFindings, Unit
-from tallystick.network.proofs.governed import ScoreRule
+from tallystick.network.proofs.aml_findings import Finding2, ShownFindings, Unit
+from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.proofs.receipts import Receipt2, without_findings
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Appoint, NewLimit
-from tallystick.node.core.sharing.ledger_reader import LedgerReader
-from tallystick.wallet.checking import outcome_of
-from tallystick.wallet.cli.outcomes import outcome_document, show_details
-from tallystick.wallet.cli.waiting import _amounts, _show
-from tallystick.wallet.core.build import Terms
+from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tallystick.wallet.cli.holds import _amounts, _show
+from tallystick.wallet.cli.outcome_output import outcome_document, show_details
+from tallystick.wallet.core.hold_builder import appoint
 from tallystick.wallet.core.outcomes import RuleFinding
-from tallystick.wallet.core.waiting import appoint
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
+from tallystick.wallet.verification.response_checks import outcome_of
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Town, town_genesis
 from tests.books.waiting import people_decide
 from tests.unit.wallet.networks import small_network

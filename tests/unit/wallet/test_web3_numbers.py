@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from tallystick.wallet.web3.numbers import new_number
+from tallystick.wallet.web3.nonces import new_number
 
 
 def test_no_number_is_given_twice_and_each_is_larger() -> None:

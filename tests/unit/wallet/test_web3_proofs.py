@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 
 from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.proofs.payment_proofs import PAYMENT_PROOFS, proofs_of
+from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Unreachable, Untrusted
-from tallystick.wallet.web3.owners import Owners
-from tallystick.wallet.web3.proven import ProvenReads
+from tallystick.wallet.web3.address_owners import Owners
+from tallystick.wallet.web3.verified_reads import ProvenReads
 from tests.unit.wallet.fake_node import queueing, settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM

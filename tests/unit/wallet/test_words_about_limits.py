@@ -1,9 +1,9 @@
 """What a clerk reads when a limit stops his payment: how much may still leave is said of a limit for a time alone."""
 
-from tallystick.wallet.cli.file_results import limit_says
-from tallystick.wallet.cli.outcomes import finding_document, finding_line
-from tallystick.wallet.core.build import Terms
+from tallystick.wallet.cli.outcome_output import finding_document, finding_line
+from tallystick.wallet.cli.payment_file.results import limit_says
 from tallystick.wallet.core.outcomes import RuleFinding
+from tallystick.wallet.core.tx_builder import Terms
 from tests.unit.wallet.networks import small_network
 
 TERMS = Terms.of(small_network().genesis)

@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from tallystick.network.wire.faults import Refused
-from tallystick.wallet.core.written_times import moment_ms
+from tallystick.network.wire.errors import Refused
+from tallystick.wallet.tabular.date_parser import moment_ms
 
 
 def in_berlin(time: datetime) -> datetime:

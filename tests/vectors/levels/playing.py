@@ -2,7 +2,7 @@
 
     .venv/bin/python -m tests.vectors.levels.playing LEVEL > tests/vectors/levels/LEVEL.json
 
-The last digest belongs into the level's line in `contracts/levels.py`. A level that a release has brought out is never written again: its
+The last digest belongs into the level's line in `contracts/protocol_levels.py`. A level that a release has brought out is never written again: its
 file only says that nothing has changed. That of level 1 was written by release 0.1.0. Every key is made
 from a repeated byte, so the same play gives the same bytes.
 """
@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from tallystick.contracts.state import PARTICIPANT, participant_key
-from tallystick.network.proofs.governed import (
+from tallystick.network.proofs.governance_records import (
     ROLE,
     RULES_KEY,
     SCORES_OFF,

@@ -1,7 +1,7 @@
 """Executes a golden history and says what came of it: one digest for each block, over everything that the block changed.
 
 Each digest goes into the next one, so the last stands for the whole history; the table of levels names it
-(`tallystick.contracts.levels`). The history of a later level begins on a ledger that has been raised to it already: a raise names what the
+(`tallystick.contracts.protocol_levels`). The history of a later level begins on a ledger that has been raised to it already: a raise names what the
 level means, and that depends on the history.
 """
 
@@ -14,11 +14,11 @@ from pathlib import Path
 import msgspec
 
 from tallystick.contracts import Account, BlockInput, BlockResult, check_block, execute_block
-from tallystick.contracts.first_state import first_state
-from tallystick.contracts.levels import LEVELS
-from tallystick.contracts.raising import records_of
+from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.network.proofs.windows import ENTRY_BYTES
+from tallystick.contracts.upgrade import records_of
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import GENESIS, Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import BodyId, TxDigest

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts.aml.evaluate import JUDGEMENTS
-from tallystick.contracts.leaves import LEAVES
-from tallystick.contracts.levels import LEVELS, meaning_of
-from tallystick.contracts.machine import work_of
+from tallystick.contracts.aml.evaluation import JUDGEMENTS
+from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.receipt_leaves import LEAVES
+from tallystick.contracts.state_machine import work_of
 from tallystick.network.wire import bounds
-from tallystick.network.wire.faults import Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.codec import decode, encode, kind_of
 from tests.vectors.levels.playing import played
 from tests.vectors.levels.replaying import history_of, replayed

@@ -12,9 +12,9 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.__main__ import app
-from tallystick.node.cli.doctor.findings import Verdict
-from tallystick.node.cli.doctor.node import look_at_node
-from tallystick.node.cli.founding.founding import Plan, found
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.doctor.findings import Verdict
+from tallystick.cli.doctor.node_files import look_at_node
 from tallystick.node.config import load_config
 from tallystick.testing import free_base_port
 from tests.unit.cli.whole_command import have_whole_command

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.transport.links import Peer
+from tallystick.cli.doctor.findings import Finding, Verdict
+from tallystick.cli.doctor.peers import look_at_peers
+from tallystick.network.transport.peer_connections import Peer
 from tallystick.network.transport.tls import Identity, listening_context, make_identity, spki_hash
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.cli.doctor.findings import Finding, Verdict
-from tallystick.node.cli.doctor.peers import look_at_peers
 
 ME, PEER = NodeId(0), NodeId(1)
 

@@ -1,0 +1,72 @@
+"""The operator commands of `tallystick`: the groups `node`, `observer`, `network`, `ledger`,
+`books`, `relay`, `fraud` and `rules`, and several standalone commands.
+
+Exit codes: 0 success; 1 failure, with a message that says what to do; 2 invalid command line; 70
+the node halted, and the operator must read its diagnosis before restarting it.
+"""
+
+from tallystick.cli.alert_commands import write_alarms
+from tallystick.cli.books import books_app
+from tallystick.cli.bootstrap.commands import network_app
+from tallystick.cli.checkpoints import show_checkpoint
+from tallystick.cli.doctor.commands import doctor
+from tallystick.cli.edge.commands import edge_app
+from tallystick.cli.fraud import fraud_app
+from tallystick.cli.iso_gateway import run_iso, send_messages
+from tallystick.cli.iso_interbank import know_card, make_card, prove_message
+from tallystick.cli.iso_report import report as report_account
+from tallystick.cli.ledger.commands import ledger_app
+from tallystick.cli.node.commands import node_app, observer_app
+from tallystick.cli.node.diagnostics import list_evidence, why_stalled
+from tallystick.cli.node.encryption import rekey, seal
+from tallystick.cli.onboarding.commands import add_peer, invite, prepare
+from tallystick.cli.personal_data.commands import people_app
+from tallystick.cli.relay import relay_app
+from tallystick.cli.rules.commands import rules_app
+from tallystick.cli.systemd.commands import (
+    install_books,
+    install_fraud,
+    install_hub,
+    install_node,
+    install_relay,
+    install_web3,
+)
+from tallystick.cli.web3 import web3_app
+
+node_app.command("install")(install_node)
+node_app.command("invite")(invite)
+node_app.command("prepare")(prepare)
+node_app.command("add-peer")(add_peer)
+observer_app.command("install")(install_node)
+books_app.command("install")(install_books)
+web3_app.command("install")(install_web3)
+relay_app.command("install")(install_relay)
+fraud_app.command("install")(install_fraud)
+
+__all__ = [
+    "books_app",
+    "doctor",
+    "edge_app",
+    "fraud_app",
+    "install_hub",
+    "know_card",
+    "ledger_app",
+    "list_evidence",
+    "make_card",
+    "network_app",
+    "node_app",
+    "observer_app",
+    "people_app",
+    "prove_message",
+    "rekey",
+    "relay_app",
+    "report_account",
+    "rules_app",
+    "run_iso",
+    "seal",
+    "send_messages",
+    "show_checkpoint",
+    "web3_app",
+    "why_stalled",
+    "write_alarms",
+]

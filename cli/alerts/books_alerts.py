@@ -1,0 +1,111 @@
+"""Alerts for the books service. Payments continue to settle while it is down."""
+
+from typing import Final
+
+from tallystick.cli.alerts.alert_rule import Alarm, Severity, grown
+
+BOOKS_ALARMS: Final = (
+    Alarm(
+        "BooksDown",
+        Severity.TICKET,
+        'up{tallystick="books"} == 0',
+        60,
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments still settle, but history, "
+        "statements, streams and webhooks are unavailable.",
+    ),
+    Alarm(
+        "Web3DoorDown",
+        Severity.TICKET,
+        'up{tallystick="web3"} == 0',
+        60,
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Ethereum clients cannot pay or read through "
+        "it. Other services are unaffected.",
+    ),
+    Alarm(
+        "BooksDatabaseDown",
+        Severity.TICKET,
+        "tallystick_books_up == 0",
+        60,
+        "The database of {{ $labels.node }} is not responding",
+        "Requests fail with status 503. No data is lost, and the books service will resume "
+        "automatically.",
+    ),
+    Alarm(
+        "BooksBehind",
+        Severity.TICKET,
+        "tallystick_books_block_age_seconds > 60",
+        60,
+        "{{ $labels.node }} is lagging behind the ledger",
+        "Its latest block is {{ $value | humanizeDuration }} old.",
+    ),
+    Alarm(
+        "PaymentsLapse",
+        Severity.TICKET,
+        "tallystick_books_waiting_lapsing > 0",
+        0,
+        "Held payments will expire before the next working day",
+        "{{ $value }} payments are awaiting manual review. `tallystick waiting list` shows a "
+        "bank's held payments and their deadlines.",
+    ),
+    Alarm(
+        "WebhooksGivenUp",
+        Severity.TICKET,
+        "tallystick_books_webhook_events_given_up > 0",
+        0,
+        "{{ $labels.node }} has stopped retrying webhook events",
+        "{{ $value }} events could not be delivered within three days and will not be retried.",
+    ),
+    Alarm(
+        "CacheSilent",
+        Severity.TICKET,
+        grown("tallystick_books_cache_errors_total"),
+        600,
+        "{{ $labels.node }} cannot use its Redis cache",
+        "{{ $value | humanize }} Redis requests failed in the last ten minutes. The books "
+        "service is reading from its database instead.",
+    ),
+    Alarm(
+        "CacheForged",
+        Severity.PAGE,
+        grown("tallystick_books_cache_refused_total"),
+        0,
+        "Unauthorized writes to the Redis cache of {{ $labels.node }}",
+        "{{ $value | humanize }} entries read in the last ten minutes were not written by "
+        "this books service. None was served to a client.",
+    ),
+    Alarm(
+        "BooksDiffer",
+        Severity.PAGE,
+        'tallystick_books_open_alarms{kind="balance"} > 0',
+        0,
+        "Balances in {{ $labels.node }} do not match the ledger",
+        "{{ $value }} accounts differ from the certified state.",
+    ),
+    Alarm(
+        "TwoBlocks",
+        Severity.PAGE,
+        'tallystick_books_open_alarms{kind="two-blocks"} > 0',
+        0,
+        "The validators have certified two blocks at the same height",
+        "{{ $labels.node }} has both blocks. More validators are faulty than the network "
+        "tolerates. Stop sending payments.",
+    ),
+    Alarm(
+        "HistoryGone",
+        Severity.TICKET,
+        'tallystick_books_open_alarms{kind="history-gone"} > 0',
+        0,
+        "No node has the blocks that {{ $labels.node }} needs next",
+        "The books service cannot continue until an operator makes these blocks available.",
+    ),
+    Alarm(
+        "PeopleKeysMismatch",
+        Severity.TICKET,
+        'tallystick_books_open_alarms{kind="people-keys"} > 0',
+        0,
+        "The store and the key database of {{ $labels.node }} do not match",
+        "Erased data may be present, or records may lack their keys. GET /v1/status has the details.",
+    ),
+)

@@ -1,0 +1,228 @@
+"""Writes the Prometheus and Alertmanager configuration folder for the network described by a
+network.json file.
+
+The folder is self-contained (three configuration files, each server's certificate and a token), so
+it can be copied to the monitoring host.
+"""
+
+import ipaddress
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote, urlsplit
+
+from cryptography import x509
+
+from tallystick.cli.alerts.alert_rule import MANUAL
+from tallystick.cli.alerts.prometheus_config import (
+    ALARMS,
+    Target,
+    Watched,
+    alertmanager_file,
+    prometheus_file,
+    rules_file,
+)
+from tallystick.common.atomic_files import write_output
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.process.credential_expiry import token_end
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
+
+CERTIFICATES: Final = "certificates"
+TOKEN: Final = "token"  # noqa: S105  # a file's name
+CERTIFICATE_BYTES_MAX: Final = 64 * 1024
+_ADDRESS: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|[\w.-]+):\d{1,5}", re.ASCII)
+_URL: Final = re.compile(r"https?://[!-~]+")
+
+
+@dataclass(frozen=True, slots=True)
+class Wishes:
+    """Monitoring options that are not part of network.json."""
+
+    token: Path | None = None
+    """File with a token that may read `/metrics`, or None if metrics are open on loopback."""
+    webhook: str = ""
+    """URL to which Alertmanager posts alerts. Empty if there is none yet."""
+    alertmanager: str = "127.0.0.1:9093"
+    relays: tuple[str, ...] = ()
+    """HOST:PORT of each relay. Relays are not listed in network.json."""
+    doors: tuple[str, ...] = ()
+    """HOST:PORT of each `tallystick web3 run` server, which uses the books service's
+    certificate.
+    """
+    hubs: tuple[str, ...] = ()
+    """HOST:PORT of each `tallystick iso run` server, which also uses the books service's
+    certificate.
+    """
+    only: tuple[str, ...] = ()
+    """Names of the servers to monitor. Empty means all."""
+    manual: str = MANUAL
+    """Location of the alert runbook for on-call operators."""
+    haste: int = 1
+    """Divisor for all intervals, to speed up testing."""
+    frauds: tuple[str, ...] = ()
+    """HOST:PORT of each `tallystick fraud run`."""
+
+
+def token_beside(network: Path) -> Path | None:
+    """Return the path of the token that `network init` created for Prometheus, or None. Falls back
+    to the regulator's token, the only one that earlier releases created.
+    """
+    tokens = (network / "tokens" / f"{name}.jwt" for name in ("prometheus", "regulator"))
+    return next((path for path in tokens if path.is_file()), None)
+
+
+def write_alarms(network: Path, folder: Path, wishes: Wishes = Wishes()) -> tuple[Target, ...]:
+    """Write the monitoring configuration folder and return the scrape targets. An existing
+    alertmanager.yml is not overwritten. Raises `OperationalError` or `OSError` on failure.
+    """
+    try:
+        described = NetworkFile.load(network)
+    except BadFile as error:
+        raise OperationalError(str(error)) from None
+    beside = network if network.is_dir() else network.parent
+    _check_addresses(wishes)
+    found = list(_chosen(described, wishes.only))
+    certificates = {each.name: _certificate(beside, each) for _, each in found}
+    token = None if wishes.token is None else wishes.token.read_bytes()
+    targets = tuple(_target(kind, each, certificates[each.name]) for kind, each in found)
+    plain = (*_plain("relay", wishes.relays), *_plain("fraud", wishes.frauds))
+    doors = _beside_books("web3", wishes.doors, targets)
+    hubs = _beside_books("hub", wishes.hubs, targets)
+    watched = Watched(
+        described.name,
+        (*targets, *plain, *doors, *hubs),
+        "" if token is None else TOKEN,
+        wishes.alertmanager,
+        _token_end(wishes.token, token),
+    )
+    (folder / CERTIFICATES).mkdir(parents=True, exist_ok=True)
+    for target in targets:
+        write_output(folder / target.certificate, certificates[target.name])
+    if token is not None:
+        write_output(folder / TOKEN, token.strip(), private=True)
+    write_output(
+        folder / "rules.yml", rules_file(watched, ALARMS, wishes.manual, wishes.haste).encode()
+    )
+    write_output(folder / "prometheus.yml", prometheus_file(watched, wishes.haste).encode())
+    receivers = folder / "alertmanager.yml"
+    if not receivers.exists():
+        text = alertmanager_file(wishes.webhook, wishes.haste)
+        write_output(receivers, text.encode(), private=True)  # operators add passwords to it
+    return watched.targets
+
+
+def _plain(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
+    """Yield a plain HTTP scrape target for each address."""
+    for number, address in enumerate(addresses, start=1):
+        yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
+
+
+def _beside_books(
+    kind: str, addresses: Iterable[str], targets: Iterable[Target]
+) -> Iterator[Target]:
+    """Yield a scrape target for each server that presents the books service's certificate."""
+    books = next((each for each in targets if each.kind == "books"), None)
+    for number, address in enumerate(addresses, start=1):
+        if books is None:
+            raise OperationalError(
+                f"a {kind} server uses the books service's certificate, but no books service "
+                "is being monitored"
+            )
+        name = f"{kind}-{number}" if number > 1 else kind
+        yield Target(kind, name, address, books.certificate, books.server_name)
+
+
+def _check_addresses(wishes: Wishes) -> None:
+    others = (*wishes.relays, *wishes.frauds, *wishes.doors, *wishes.hubs)
+    for address in (wishes.alertmanager, *others):
+        if not _ADDRESS.fullmatch(address):
+            raise OperationalError(f"{address!r} is not HOST:PORT")
+    if wishes.webhook and not _URL.fullmatch(wishes.webhook):
+        raise OperationalError(f"{wishes.webhook!r} is not a URL that starts with http(s)://")
+
+
+def _token_end(path: Path | None, token: bytes | None) -> int:
+    """Return the expiry time of Prometheus's token, or 0 if there is no token."""
+    if token is None:
+        return 0
+    try:
+        return token_end(token)
+    except ValueError:
+        raise OperationalError(
+            f"{path} does not contain a valid token: create one with `tallystick network token`"
+        ) from None
+
+
+def _chosen(network: NetworkFile, only: Iterable[str]) -> Iterator[tuple[str, EndpointEntry]]:
+    """Yield (kind, entry) for each server to monitor."""
+    kinds = {
+        "member": network.endpoints,
+        "observer": network.observers,
+        "books": network.books,
+    }
+    wanted = set(only)
+    names = {entry.name for entries in kinds.values() for entry in entries}
+    if unknown := sorted(wanted - names):
+        raise OperationalError(
+            f"the network file has no server named {unknown[0]}; it lists "
+            f"{', '.join(sorted(names))}"
+        )
+    for kind, entries in kinds.items():
+        yield from ((kind, entry) for entry in entries if not wanted or entry.name in wanted)
+
+
+def _certificate(folder: Path, entry: EndpointEntry) -> bytes:
+    """Return a server's PEM certificate, after verifying it against the key pinned in the network
+    file.
+    """
+    if not entry.certificate:
+        raise OperationalError(
+            f"the network file lists no certificate for {entry.name}, which Prometheus requires"
+        )
+    path = folder / entry.certificate
+    with path.open("rb") as file:
+        found = file.read(CERTIFICATE_BYTES_MAX)
+    try:
+        pin = spki_hash(found)
+    except ValueError as error:
+        raise OperationalError(f"{path} is not a certificate: {error}") from None
+    if pin != entry.pin:
+        raise OperationalError(
+            f"the key in {path} does not match the key pinned for {entry.name} in the network file"
+        )
+    return found
+
+
+def _target(kind: str, entry: EndpointEntry, certificate: bytes) -> Target:
+    parts = urlsplit(entry.url)
+    host = parts.hostname or ""
+    port = parts.port or 443
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    file = f"{CERTIFICATES}/{quote(entry.name, safe='')}.crt"
+    return Target(kind, entry.name, address, file, _server_name(entry.name, host, certificate))
+
+
+def _server_name(name: str, host: str, certificate: bytes) -> str:
+    """Choose the TLS server name: the URL's host if the certificate lists it, and otherwise the
+    certificate's first name. Any name is safe, because only this certificate is trusted.
+    """
+    found = x509.load_pem_x509_certificate(certificate)
+    try:
+        listed = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        listed = x509.SubjectAlternativeName([])
+    addresses = [str(each) for each in listed.get_values_for_type(x509.IPAddress)]
+    names = [*listed.get_values_for_type(x509.DNSName), *addresses]
+    if not names:
+        raise OperationalError(
+            f"the certificate of {name} has no subjectAltName, which Prometheus requires: "
+            "create a new certificate for the same key"
+        )
+    with suppress(ValueError):
+        host = str(ipaddress.ip_address(host))  # normalizes IPv6 addresses
+    return host if host in names else names[0]

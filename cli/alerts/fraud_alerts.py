@@ -1,0 +1,76 @@
+"""Alerts for the fraud scoring service. While it is down, payments follow the ledger's rule for
+missing scores.
+"""
+
+from typing import Final
+
+from tallystick.cli.alerts.alert_rule import Alarm, Severity
+
+_MISSING: Final = (
+    'sum by (network, node) (increase(tallystick_scores_total{result="missing"}[10m]))'
+)
+_ASKED: Final = "sum by (network, node) (increase(tallystick_scores_total[10m]))"
+
+FRAUD_ALARMS: Final = (
+    Alarm(
+        "FraudDown",
+        Severity.TICKET,
+        'up{tallystick="fraud"} == 0',
+        60,
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments are not being scored.",
+    ),
+    Alarm(
+        "FraudNotReady",
+        Severity.TICKET,
+        "tallystick_fraud_ready == 0",
+        300,
+        "{{ $labels.node }} is not ready to score payments",
+        "See its /readyz for the reason. It will resume automatically.",
+    ),
+    Alarm(
+        "FraudBehind",
+        Severity.TICKET,
+        "tallystick_fraud_lag_seconds > 60",
+        300,
+        "{{ $labels.node }} is lagging behind the books service",
+        "It has not seen the payments of the last {{ $value | humanizeDuration }}.",
+    ),
+    Alarm(
+        "FraudScoresDrift",
+        Severity.TICKET,
+        "tallystick_fraud_score_drift == 1",
+        1_800,
+        "The scores of {{ $labels.node }} have drifted",
+        "For 30 minutes, far more payments than expected have scored as anomalous, so the "
+        "score threshold is no longer calibrated.",
+    ),
+    Alarm(
+        "FraudFeaturesDrift",
+        Severity.TICKET,
+        "tallystick_fraud_feature_drift > 0",
+        1_800,
+        "The payments that {{ $labels.node }} scores have drifted",
+        "For 30 minutes, payments have differed from the model's training data. Drifted "
+        "features: {{ $value }}.",
+    ),
+    Alarm(
+        "FraudModelsFault",
+        Severity.TICKET,
+        "tallystick_fraud_models_fault == 1",
+        60,
+        "{{ $labels.node }} cannot use its models folder",
+        "A model or the decisions file is unreadable or has been tampered with. The last "
+        "valid model remains in use. See the log for the file name.",
+    ),
+    Alarm(
+        "ScoresMissing",
+        Severity.PAGE,
+        f"({_MISSING} >= 10) / {_ASKED} > 0.1",
+        300,
+        "Payments at {{ $labels.node }} are missing fraud scores",
+        "{{ $value | humanizePercentage }} of the payments that needed a score in the last "
+        "ten minutes did not get one. Depending on the rule, they are held for review or pass "
+        "unchecked.",
+    ),
+)

@@ -1,0 +1,209 @@
+"""Alerts for validators and observers.
+
+A stopped node exports no metrics, so it is detected through `up`. Its effects on other nodes raise
+separate alerts, which Alertmanager inhibits (`prometheus_config`).
+"""
+
+from typing import Final
+
+from tallystick.cli.alerts.alert_rule import Alarm, Severity, grown
+
+NODE_ALARMS: Final = (
+    Alarm(
+        "NodeDown",
+        Severity.PAGE,
+        'up{tallystick="member"} == 0',
+        30,
+        "{{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments continue to settle as long as a "
+        "quorum of validators is running.",
+    ),
+    Alarm(
+        "ObserverDown",
+        Severity.TICKET,
+        'up{tallystick="observer"} == 0',
+        60,
+        "The observer {{ $labels.node }} is not responding",
+        "No response from {{ $labels.instance }}. Payments still settle, but this observer is "
+        "not verifying them.",
+    ),
+    Alarm(
+        "NothingSettles",
+        Severity.PAGE,
+        'min by (network) (tallystick_block_age_seconds{tallystick="member"}) > 10',
+        20,
+        "No payments are settling in the network {{ $labels.network }}",
+        "The latest block on any validator is {{ $value | humanizeDuration }} old. Even an "
+        "idle network produces one block per second.",
+    ),
+    Alarm(
+        "NodeHalted",
+        Severity.PAGE,
+        "tallystick_halted == 1",
+        0,
+        "{{ $labels.node }} has halted",
+        "It detected a fatal error and has stopped signing. Review its diagnostic bundle "
+        "before restarting it.",
+    ),
+    Alarm(
+        "CutOff",
+        Severity.PAGE,
+        "tallystick_quorum_missing > 0",
+        30,
+        "{{ $labels.node }} cannot reach a quorum",
+        "It needs connections to {{ $value }} more validators and is not accepting payments.",
+    ),
+    Alarm(
+        "MemberUnreachable",
+        Severity.TICKET,
+        "tallystick_members_down > 0",
+        300,
+        "{{ $labels.node }} cannot reach all validators",
+        "{{ $value }} validators are not connected to it.",
+    ),
+    Alarm(
+        "NodeNotReady",
+        Severity.TICKET,
+        "tallystick_ready == 0",
+        300,
+        "{{ $labels.node }} is running but not ready",
+        "See its /readyz for the reason. Clients fail over to other nodes.",
+    ),
+    Alarm(
+        "NodeRestarts",
+        Severity.TICKET,
+        'changes(process_start_time_seconds{tallystick!=""}[1h]) > 2',
+        0,
+        "{{ $labels.node }} is restarting repeatedly",
+        "It has restarted {{ $value }} times in the last hour.",
+    ),
+    Alarm(
+        "LeadersFail",
+        Severity.TICKET,
+        'max by (network) (delta(tallystick_view{tallystick="member"}[10m])) > 5',
+        0,
+        "The network {{ $labels.network }} is changing leaders repeatedly",
+        "The view number has increased by {{ $value | humanize }} in the last ten minutes. "
+        "Each change pauses finality for about a second.",
+    ),
+    Alarm(
+        "MemberAccused",
+        Severity.PAGE,
+        "tallystick_members_accused > 0",
+        0,
+        "{{ $labels.node }} has evidence of equivocation by a validator",
+        "{{ $value }} active validators have signed conflicting statements.",
+    ),
+    Alarm(
+        "ClockWrong",
+        Severity.PAGE,
+        "tallystick_clock_trouble == 1",
+        60,
+        "The clock of {{ $labels.node }} differs from ledger time",
+        "The node may be unable to vote for new blocks, or new payments may not settle. Run "
+        "`tallystick why-stalled` for details.",
+    ),
+    Alarm(
+        "DiskInTrouble",
+        Severity.PAGE,
+        "tallystick_disk_trouble == 1",
+        60,
+        "The disk of {{ $labels.node }} is slow, full or not writable",
+        "A node with a full disk halts at its next write. Run `tallystick why-stalled` for "
+        "details.",
+    ),
+    Alarm(
+        "DiskFillsUp",
+        Severity.TICKET,
+        "tallystick_disk_free_bytes < 5e9",
+        300,
+        "The disk of {{ $labels.node }} is filling up",
+        "Only {{ $value | humanize1024 }}B are free.",
+    ),
+    Alarm(
+        "ConfigurationUnusable",
+        Severity.TICKET,
+        "tallystick_configuration_usable == 0",
+        0,
+        "{{ $labels.node }} could not reload its configuration",
+        "It is still running with its previous settings, and would fail to restart with the "
+        "current file.",
+    ),
+    Alarm(
+        "CredentialsUnusable",
+        Severity.TICKET,
+        "tallystick_credentials_usable == 0",
+        0,
+        "{{ $labels.node }} cannot load the file {{ $labels.file }}",
+        "An earlier version of the file still controls access. Clients removed since then are "
+        "still accepted.",
+    ),
+    Alarm(
+        "IssuerSilent",
+        Severity.TICKET,
+        "tallystick_issuer_silent_seconds > 900",
+        0,
+        "{{ $labels.node }} cannot reach the identity provider {{ $labels.issuer }}",
+        "The provider has not responded for {{ $value | humanizeDuration }}. Its cached keys "
+        "remain in use, and tokens work until they expire.",
+    ),
+    Alarm(
+        "IssuerWithoutKeys",
+        Severity.PAGE,
+        "tallystick_issuer_keys == 0",
+        120,
+        "{{ $labels.node }} has no keys for the identity provider {{ $labels.issuer }}",
+        "All tokens from this provider are rejected, so its applications and users have no access.",
+    ),
+    Alarm(
+        "PeerMisconfigured",
+        Severity.TICKET,
+        "tallystick_peers_misconfigured > 0",
+        60,
+        "{{ $labels.node }} has a misconfigured peer",
+        "{{ $value }} peers have an invalid certificate or pinned key.",
+    ),
+    Alarm(
+        "PeerTalksGarbage",
+        Severity.TICKET,
+        grown("tallystick_peer_garbage_total"),
+        0,
+        "{{ $labels.node }} is receiving malformed messages from validator {{ $labels.peer }}",
+        "{{ $value | humanize }} frames could not be parsed in the last ten minutes.",
+    ),
+    Alarm(
+        "ClientsTurnedAway",
+        Severity.TICKET,
+        'rate(tallystick_submitted_transactions_total{reason="OVERLOADED"}[5m]) > 0',
+        300,
+        "{{ $labels.node }} is overloaded and is refusing payments",
+        "{{ $value | humanize }} payments per second are being refused. Clients retry them.",
+    ),
+    Alarm(
+        "LimitsAlone",
+        Severity.TICKET,
+        "tallystick_limits_shared == 0",
+        600,
+        "{{ $labels.node }} is enforcing rate limits locally",
+        "The Redis server in limits_store is unreachable, full or read-only, or rejects the "
+        "login. See the log for the cause.",
+    ),
+    Alarm(
+        "AnswersFail",
+        Severity.TICKET,
+        grown('tallystick_http_requests_total{status="500"}', by="network, node, route"),
+        0,
+        "{{ $labels.node }} is returning server errors for {{ $labels.route }}",
+        "{{ $value | humanize }} responses in the last ten minutes had status 500, which "
+        "indicates a bug in Tallystick.",
+    ),
+    Alarm(
+        "LogLinesLost",
+        Severity.TICKET,
+        grown("tallystick_log_lines_dropped_total"),
+        0,
+        "The log of {{ $labels.node }} has gaps",
+        "{{ $value | humanize }} lines were dropped in the last ten minutes. The node itself "
+        "is unaffected.",
+    ),
+)

@@ -1,0 +1,299 @@
+"""The `tallystick network init` and `tallystick network token` commands."""
+
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.output import fail, say, words_of
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import (
+    EngineName,
+    Genesis,
+    Parameters,
+    chain_of,
+    genesis_from_json,
+    genesis_hash,
+)
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.text_checks import is_name
+from tallystick.node.storage.folder_contents import user_entries
+
+network_app = typer.Typer(
+    no_args_is_help=True, help="Create a test network and access tokens for its clients."
+)
+
+NAME_LENGTH_MAX = 64
+"""Maximum length of a network name, in characters."""
+
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
+
+
+def _sound_name(name: str) -> str:
+    """Return `name` if it is a valid network name, otherwise raise `typer.BadParameter`."""
+    if not (1 <= len(name) <= NAME_LENGTH_MAX and is_name(name)):
+        raise typer.BadParameter(
+            f"{name!r} must be 1 to {NAME_LENGTH_MAX} printable characters, with no leading or "
+            "trailing space"
+        )
+    return name
+
+
+@network_app.command("init")
+def init(
+    folder: Folder,
+    members: Annotated[
+        int,
+        typer.Option(
+            min=1, max=26, help="Number of validators. Four tolerate one malicious validator."
+        ),
+    ] = 4,
+    participants: Annotated[
+        int,
+        typer.Option(
+            min=0, max=100, help="Number of banks besides the central bank (0: one per validator)."
+        ),
+    ] = 0,
+    base_port: Annotated[
+        int, typer.Option(min=1, max=65_000, help="First port to use. Each node needs two.")
+    ] = 7600,
+    engine: Annotated[
+        EngineName,
+        typer.Option(
+            help="Consensus protocol. raft tolerates crashes only, not malicious validators."
+        ),
+    ] = "pbft",
+    window: Annotated[
+        int,
+        typer.Option(
+            min=1,
+            max=3_600,
+            help="Length of an expiry window in seconds. A lost payment can be proven expired "
+            "about this long after its deadline.",
+        ),
+    ] = 60,
+    validity: Annotated[
+        int,
+        typer.Option(
+            min=1,
+            max=604_800,
+            help="Maximum validity of a transaction in seconds. Its idempotency key stays reserved "
+            "for slightly more than twice as long.",
+        ),
+    ] = 86_400,
+    name: Annotated[
+        str, typer.Option(help="Display name of the network.", callback=_sound_name)
+    ] = "tallystick",
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Delete a network that was previously created in DIR. None of its nodes may be "
+            "running.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
+    wallets and tokens.
+    """
+    from tallystick.cli.bootstrap.network_init import Plan, found
+
+    if base_port + 2 * members + 1 > 65_535:
+        fail(
+            as_json,
+            f"--base-port {base_port} is too high: the network needs {2 * members + 2} ports "
+            "below 65536",
+        )
+    if window > validity:
+        fail(as_json, f"--window {window} must not exceed --validity {validity}")
+    try:
+        _prepare_folder(folder, force, as_json)
+    except OSError as error:
+        fail(as_json, f"cannot create the network: {words_of(error)}")
+    plan = Plan(
+        folder,
+        members,
+        participants or members,
+        base_port,
+        name,
+        parameters=Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000),
+        engine=engine,
+    )
+    try:
+        founded = found(plan, time.time_ns() // 1_000_000)
+    except (OSError, OperationalError, KeyboardInterrupt) as error:
+        _remove_made(folder)  # so that a retry finds the directory empty
+        if isinstance(error, KeyboardInterrupt):
+            raise
+        fail(as_json, f"cannot create the network: {words_of(error)}")
+    names = [member.name for member in founded.members]
+    failing, lying = _tolerated(founded.genesis)
+    document: dict[str, object] = {
+        "folder": str(folder),
+        "genesis_hash": genesis_hash(founded.genesis).hex(),
+        "chain": founded.chain,
+        "engine": engine,
+        "tolerates": {"failing": failing, "lying": lying},
+        "members": names,
+        "observers": ["regulator"],
+        "participants": [entry.name for entry in founded.genesis.participants],
+        "books": f"https://{plan.host}:{plan.books_port}",
+        "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(members)],
+    }
+    say(
+        as_json,
+        document,
+        f"Created network {name!r} (chain {founded.chain}) in {folder}:",
+        f"  {members} validators   {', '.join(names)}",
+        f"  tolerates      {failing or 'none'} of {members} validators failing, {lying or 'none'} of them malicious",
+        "  1 observer     regulator",
+        f"  participants   {', '.join(entry.name for entry in founded.genesis.participants)}",
+        f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books service",
+        "",
+        "Next, run each of these in a separate terminal:",
+        *(f"  tallystick node run --config {folder}/nodes/{each}/node.toml" for each in names),
+        f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
+        f"  tallystick books run --config {folder}/books/books.toml",
+    )
+
+
+def _tolerated(genesis: Genesis) -> tuple[int, int]:
+    """Return how many validator failures the network tolerates, and how many of them may be
+    Byzantine.
+    """
+    members = MemberSet.from_genesis(genesis)
+    return len(members) - members.quorum, members.faults if members.engine == "pbft" else 0
+
+
+def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
+    """Ensure that the directory is empty or absent, or exit with an error. Only files created by an
+    earlier `init` are ever deleted.
+    """
+    from tallystick.node.storage.folder_lock import FolderLock
+
+    if not folder.exists():
+        return
+    if not folder.is_dir():
+        fail(as_json, f"{folder} is a file; specify an empty or nonexistent directory")
+    there = {path.name for path in user_entries(folder)}
+    if not there:
+        return
+    if not force or "genesis.json" not in there:
+        hint = (
+            "add --force to delete it, including its keys and ledgers"
+            if "genesis.json" in there
+            else "specify another directory"
+        )
+        fail(as_json, f"{folder} is not empty: {hint}")
+    for data in folder.glob("*/*/data"):
+        try:
+            FolderLock(data).release()
+        except OperationalError as error:
+            fail(as_json, str(error))
+    _remove_made(folder)
+
+
+def _remove_made(folder: Path) -> None:
+    """Delete the files that `init` created in `folder`, ignoring errors."""
+    from tallystick.cli.bootstrap.network_init import MADE
+
+    for each in MADE:
+        path = folder / each
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path, ignore_errors=True)
+        else:
+            with suppress(OSError):
+                path.unlink(missing_ok=True)
+
+
+@network_app.command("token")
+def token(
+    folder: Folder,
+    subject: Annotated[
+        str, typer.Option(help="The token's subject. Rate limits apply per subject.")
+    ],
+    scope: Annotated[
+        list[str],
+        typer.Option(
+            help="One of submit, read:own, read:all, read:accounts, read:metrics, operate, "
+            "gateway, compliance. Can be repeated."
+        ),
+    ],
+    participant: Annotated[
+        str,
+        typer.Option(
+            help="Name or number of the bank that the token acts for. If omitted, submit applies "
+            "to any bank and read:own to none."
+        ),
+    ] = "",
+    days: Annotated[int, typer.Option(min=1, max=3_650, help="Validity period in days.")] = 30,
+    account: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="With read:accounts, an account (40 hex digits) that the token may read. Can be "
+            "repeated."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Issue an access token signed with the test network's issuer key, and print it."""
+    from tallystick.cli.bootstrap.tokens import bound_to, issue, load_issuer
+    from tallystick.server.auth.tokens import Scope, known_scopes
+
+    scopes = known_scopes(scope)
+    if len(scopes) != len(set(scope)):
+        fail(
+            as_json,
+            f"--scope must be one of {', '.join(each.value for each in Scope)}; got "
+            f"{', '.join(scope)}",
+        )
+    try:
+        accounts = bound_to(account or [], scopes)
+    except ValueError as error:
+        fail(as_json, str(error))
+    if not 1 <= len(subject) <= 128:
+        fail(as_json, "--subject must be 1 to 128 characters long")
+    genesis = _genesis_in(folder, as_json)
+    bank = _participant(genesis, participant, as_json) if participant else None
+    chain = chain_of(genesis_hash(genesis))
+    try:
+        key = load_issuer(folder / "tokens")
+    except OperationalError as error:
+        fail(as_json, str(error))
+    expires_s = time.time_ns() // 1_000_000_000 + days * 86_400
+    made = issue(key, chain, subject, scopes, bank, expires_s, accounts)
+    document = {"token": made, "subject": subject, "expires_s": expires_s, "participant": bank}
+    if accounts:
+        document["accounts"] = accounts
+    say(as_json, document, made)
+
+
+def _genesis_in(folder: Path, as_json: bool) -> Genesis:
+    path = folder / "genesis.json"
+    try:
+        with path.open("rb") as file:
+            return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
+    except OSError as error:
+        made = (
+            ". Was this directory created by `tallystick network init`?"
+            if isinstance(error, FileNotFoundError)
+            else ""
+        )
+        fail(as_json, f"{path}: {error.strerror}{made}")
+    except Refused as refused:
+        fail(as_json, f"{path} is not a genesis file: {refused.detail}")
+
+
+def _participant(genesis: Genesis, wanted: str, as_json: bool) -> ParticipantId:
+    found = [each.id for each in genesis.participants if wanted in (each.name, str(each.id))]
+    if not found:
+        names = ", ".join(entry.name for entry in genesis.participants[:20])
+        fail(as_json, f"there is no participant {wanted!r}; genesis lists {names}")
+    return found[0]

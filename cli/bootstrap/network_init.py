@@ -1,0 +1,377 @@
+"""Creates a complete test network in one directory: genesis document, node keys, configurations,
+wallets and tokens.
+
+In a production network each member bank generates its own keys, but the files are the same. This
+module chooses names, ids, ports and default limits. The command line is in
+`cli.bootstrap.commands`, and the settings are defined in `node.config`.
+"""
+
+import json
+import secrets
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from string import ascii_lowercase
+from typing import Final
+
+from coincurve import PrivateKey
+
+from tallystick.cli.bootstrap.tokens import issue, make_issuer, write_private
+from tallystick.cli.bootstrap.validator_keys import MemberKeys, make_member_keys
+from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.network.transport.tls import make_identity
+from tallystick.network.wire.errors import invariant
+from tallystick.network.wire.genesis import (
+    AssetEntry,
+    EngineName,
+    Genesis,
+    Parameters,
+    ParticipantEntry,
+    RuleEntry,
+    account_id,
+    chain_of,
+    genesis_hash,
+    genesis_to_json,
+    validate_genesis,
+)
+from tallystick.network.wire.ids import NodeId, ParticipantId
+from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
+from tallystick.node.storage.key_sources import make_key_file
+from tallystick.server.auth.tokens import BANK_SCOPES, Scope
+from tallystick.services.books.bootstrap import NAME as BOOKS
+from tallystick.services.books.bootstrap import BooksPlan, found_books
+
+BANKS_MAX: Final = 26 * 27
+"""Maximum number of banks, limited by the available names: bank-a … bank-z, bank-aa … bank-zz."""
+
+CENTRAL_BANK: Final = ParticipantId(1)
+REGULATOR: Final = "regulator"
+OPERATOR: Final = "operator"
+PROMETHEUS: Final = "prometheus"
+OBSERVER: Final = NodeId(OBSERVER_ID_MIN)
+SPARE_ID_MIN: Final = 500
+"""Validator n gets the spare id 500 + n, with which it can be replaced once without a vote."""
+
+ASSETS: Final = ("USD", "EUR")
+SUPPLY_CAP_MINOR: Final = 10**15
+"""Ten trillion units of a currency with two decimals: far more than a test network needs, and far
+below 2**63.
+"""
+
+LIMITS_MINOR: Final = (
+    (1_000_00, 5_000_00),
+    (10_000_00, 50_000_00),
+    (100_000_00, 500_000_00),
+    (1_000_000_00, 5_000_000_00),
+)
+"""Default limits by tier for every asset, as (per-payment limit R01, 24-hour limit R04). Root
+accounts have tier 3.
+"""
+
+USUAL_PARAMETERS: Final = Parameters()
+TOKEN_DAYS: Final = 365
+MADE: Final = ("genesis.json", "network.json", "nodes", "observers", "wallets", "tokens", "books")
+"""The files and directories that `found` creates."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The parameters of a network to create."""
+
+    folder: Path
+    members: int = 4
+    banks: int = 4
+    """Number of participants besides the central bank. Validators are assigned to banks
+    round-robin.
+    """
+    base_port: int = 7600
+    name: str = "tallystick"
+    host: str = "127.0.0.1"
+    parameters: Parameters = USUAL_PARAMETERS
+    rules: tuple[RuleEntry, ...] | None = None
+    """None means `LIMITS_MINOR` for every asset."""
+    engine: EngineName = "pbft"
+
+    def peer_port(self, index: int) -> int:
+        return self.base_port + 2 * index
+
+    def api_port(self, index: int) -> int:
+        """Return the API port of the validator at `index`. The index after the last validator is
+        the observer's.
+        """
+        return self.base_port + 2 * index + 1
+
+    @property
+    def books_port(self) -> int:
+        """The books service's port: the one after the nodes' ports, or the one before them if that
+        would exceed 65535.
+        """
+        behind = self.base_port + 2 * self.members + 2
+        return behind if behind < 2**16 else self.base_port - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A validator's identity and public keys."""
+
+    id: NodeId
+    name: str
+    participant: ParticipantId
+    keys: MemberKeys
+
+
+@dataclass(frozen=True, slots=True)
+class Founded:
+    """A newly created network."""
+
+    genesis: Genesis
+    chain: int
+    members: tuple[Member, ...]
+    observer_key_hash: bytes
+
+
+def bank_name(index: int) -> str:
+    """Return the name of the bank at `index`: bank-a, …, bank-z, bank-aa, …"""
+    high, low = divmod(index, 26)
+    return "bank-" + (ascii_lowercase[high - 1] if high else "") + ascii_lowercase[low]
+
+
+def found(plan: Plan, now_ms: int) -> Founded:
+    """Create the network in `plan.folder`, which must be empty or absent. `now_ms` becomes
+    `created_ms` in the genesis document.
+    """
+    invariant(1 <= plan.banks <= BANKS_MAX, "number of banks is out of range", banks=plan.banks)
+    plan.folder.mkdir(parents=True, exist_ok=True)
+    members = tuple(_make_member(plan, index) for index in range(plan.members))
+    observer = plan.folder / "observers" / REGULATOR
+    (observer / "keys").mkdir(parents=True, mode=0o700)
+    (observer / "data").mkdir(mode=0o700)
+    make_key_file(observer / "keys" / "storage.key")
+    observer_key_hash = make_identity(
+        REGULATOR, observer / "keys" / "tls.key", observer / "keys" / "tls.crt"
+    )
+    genesis = _genesis(plan, members, tuple(_make_wallets(plan)), now_ms)
+    faults = validate_genesis(genesis)
+    invariant(not faults, "the generated genesis document is invalid", faults=faults)
+    founded = Founded(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
+    (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
+    books = found_books(
+        BooksPlan(
+            plan.folder / "books",
+            plan.folder / "network.json",
+            plan.folder / "tokens" / f"{BOOKS}.jwt",
+            plan.folder / "tokens" / "jwks.json",
+            plan.books_port,
+            plan.host,
+        )
+    )
+    (plan.folder / "network.json").write_text(_network_file(plan, founded, books))
+    for index, member in enumerate(members):
+        path = plan.folder / "nodes" / member.name / "node.toml"
+        path.write_text(_member_toml(plan, founded, index))
+    (observer / "node.toml").write_text(_observer_toml(plan, founded))
+    _make_tokens(plan, founded, now_ms)
+    return founded
+
+
+def _make_member(plan: Plan, index: int) -> Member:
+    name = bank_name(index)
+    node = plan.folder / "nodes" / name
+    keys = make_member_keys(node, name)
+    make_key_file(node / "keys" / "storage.key")
+    return Member(NodeId(index), name, ParticipantId(2 + index % plan.banks), keys)
+
+
+def _make_wallets(plan: Plan) -> Iterator[ParticipantEntry]:
+    """Create a root key for each participant and yield its genesis entry. Each keystore's random
+    password is stored in a file next to it.
+    """
+    from tallystick.wallet.keys import keystore
+
+    folder = plan.folder / "wallets"
+    folder.mkdir()
+    names = ["central-bank", *(bank_name(index) for index in range(plan.banks))]
+    for number, name in enumerate(names, start=1):
+        key, password = PrivateKey(), secrets.token_urlsafe(18)
+        # A random password of 144 bits needs no slow key derivation.
+        document = keystore.encrypt(key.secret, password, fast=True)
+        write_private(folder / f"{name}.keystore.json", json.dumps(document).encode())
+        write_private(folder / f"{name}.password", password.encode())
+        seed = secrets.token_bytes(16)
+        public = key.public_key.format(compressed=True)
+        yield ParticipantEntry(ParticipantId(number), name, (public,), 1, seed)
+
+
+def _genesis(
+    plan: Plan,
+    members: tuple[Member, ...],
+    participants: tuple[ParticipantEntry, ...],
+    now_ms: int,
+) -> Genesis:
+    usual = tuple(
+        RuleEntry(rule, 1, asset, tier, limit)
+        for asset in ASSETS
+        for tier, limits in enumerate(LIMITS_MINOR)
+        for rule, limit in zip((1, 4), limits, strict=True)
+    )
+    return Genesis(
+        version=1,
+        name=plan.name,
+        lane=0,
+        engine=plan.engine,
+        created_ms=now_ms,
+        parameters=plan.parameters,
+        members=tuple(
+            MemberEntry(m.id, m.name, m.participant, m.keys.vote_key, m.keys.tls_key_hash)
+            for m in members
+        ),
+        participants=participants,
+        assets=tuple(AssetEntry(code, 2, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS),
+        rules=usual if plan.rules is None else plan.rules,
+        governor=CENTRAL_BANK,
+        spares=tuple(SpareEntry(NodeId(SPARE_ID_MIN + m.id), m.participant) for m in members),
+        checkpoint_keys=tuple(
+            CheckpointKey(m.id, m.keys.checkpoint_key, m.keys.possession) for m in members
+        ),
+    )
+
+
+def _network_file(plan: Plan, founded: Founded, books: Mapping[str, object]) -> str:
+    """Return the network.json that wallets read, with the nodes' addresses and keys and the
+    participants' root accounts.
+    """
+    endpoints = [
+        {
+            "node": member.id,
+            "name": member.name,
+            "url": f"https://{plan.host}:{plan.api_port(index)}",
+            "tls_key_hash": member.keys.tls_key_hash.hex(),
+            "certificate": f"nodes/{member.name}/keys/tls.crt",
+        }
+        for index, member in enumerate(founded.members)
+    ]
+    observer = {
+        "node": OBSERVER,
+        "name": REGULATOR,
+        "url": f"https://{plan.host}:{plan.api_port(plan.members)}",
+        "tls_key_hash": founded.observer_key_hash.hex(),
+        "certificate": f"observers/{REGULATOR}/keys/tls.crt",
+    }
+    participants = [
+        {
+            "id": entry.id,
+            "name": entry.name,
+            "root_account": account_id(founded.chain, entry.id, 0).hex(),
+        }
+        for entry in founded.genesis.participants
+    ]
+    document = {
+        "name": plan.name,
+        "genesis": "genesis.json",
+        "chain": founded.chain,
+        "endpoints": endpoints,
+        "observers": [observer],
+        "books": [books],
+        "participants": participants,
+    }
+    return json.dumps(document, indent=2) + "\n"
+
+
+_COMMON = """\
+# Node configuration. Paths are relative to this file. See docs/operations/run-a-node.md for all settings.
+role = "{role}"
+id = {id}
+name = "{name}"
+genesis = "../../genesis.json"
+data = "data"
+tls_key = "keys/tls.key"
+tls_certificate = "keys/tls.crt"
+api_host = "{host}"
+api_port = {api_port}
+jwks = "../../tokens/jwks.json"
+"""
+_VOTING = """\
+vote_key = "keys/vote.key"
+checkpoint_key = "keys/checkpoint.key"
+guard = "keys/guard"            # double-sign guard: never restore an old copy or share it
+peer_host = "{host}"
+peer_port = {peer_port}
+"""
+_STORAGE = """
+[storage]
+key = "file:keys/storage.key"   # encrypts the data; back it up separately from the data
+# archive = "archive"           # move old blocks here while the node runs (default: keep them)
+"""
+_PEER = """
+[[peers]]
+id = {id}
+name = "{name}"
+tls_key_hash = "{tls_key_hash}"
+certificate = "{certificate}"
+"""
+
+
+def _member_toml(plan: Plan, founded: Founded, index: int) -> str:
+    mine = founded.members[index]
+    text = _COMMON.format(
+        role="member", id=mine.id, name=mine.name, host=plan.host, api_port=plan.api_port(index)
+    )
+    text += _VOTING.format(host=plan.host, peer_port=plan.peer_port(index))
+    text += _STORAGE + "".join(_peer_tomls(plan, founded, without=mine.id))
+    return (
+        text
+        + _PEER.format(
+            id=OBSERVER,
+            name=REGULATOR,
+            tls_key_hash=founded.observer_key_hash.hex(),
+            certificate=f"../../observers/{REGULATOR}/keys/tls.crt",
+        )
+        + 'role = "observer"           # connects to this node\n'
+    )
+
+
+def _observer_toml(plan: Plan, founded: Founded) -> str:
+    text = _COMMON.format(
+        role="observer",
+        id=OBSERVER,
+        name=REGULATOR,
+        host=plan.host,
+        api_port=plan.api_port(plan.members),
+    )
+    return text + _STORAGE + "".join(_peer_tomls(plan, founded, without=None))
+
+
+def _peer_tomls(plan: Plan, founded: Founded, without: NodeId | None) -> Iterator[str]:
+    for index, member in enumerate(founded.members):
+        if member.id == without:
+            continue
+        yield (
+            _PEER.format(
+                id=member.id,
+                name=member.name,
+                tls_key_hash=member.keys.tls_key_hash.hex(),
+                certificate=f"../../nodes/{member.name}/keys/tls.crt",
+            )
+            + f'host = "{plan.host}"\nport = {plan.peer_port(index)}\n'
+        )
+
+
+def _make_tokens(plan: Plan, founded: Founded, now_ms: int) -> None:
+    """Write one token for each participant (`BANK_SCOPES`), and one each for the regulator, the
+    books service, Prometheus and the operator."""
+    folder = plan.folder / "tokens"
+    folder.mkdir(mode=0o700)
+    key = make_issuer(folder)
+    expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
+    for entry in founded.genesis.participants:
+        token = issue(key, founded.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
+        write_private(folder / f"{entry.name}.jwt", token.encode())
+    token = issue(key, founded.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
+    write_private(folder / f"{OPERATOR}.jwt", token.encode())
+    for name, scopes in (
+        (REGULATOR, (Scope.READ_ALL, Scope.COMPLIANCE)),
+        (BOOKS, (Scope.READ_ALL,)),
+        (PROMETHEUS, (Scope.READ_METRICS,)),
+    ):
+        token = issue(key, founded.chain, name, scopes, None, expires_s)
+        write_private(folder / f"{name}.jwt", token.encode())

@@ -1,0 +1,108 @@
+"""Creates an ES256 issuer key and signs access tokens for a test network.
+
+This module is not needed in production, where a bank runs an OAuth2 identity provider and gives the
+node its JWKS file.
+"""
+
+import json
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from joserfc import jwt
+from joserfc.jwk import ECKey
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.server import bounds
+from tallystick.server.auth.tokens import Scope, accounts_of
+
+DAYS_MAX = 3_650
+"""Maximum validity of a test network token: ten years."""
+
+
+def make_issuer(folder: Path) -> ECKey:
+    """Generate and return an issuer key. Write it to `issuer.key` (mode 0600) and its public key to
+    `jwks.json`.
+    """
+    key = ECKey.generate_key("P-256", auto_kid=True)
+    write_private(folder / "issuer.key", key.as_pem(private=True))
+    public = {**key.as_dict(private=False), "alg": "ES256", "use": "sig"}
+    (folder / "jwks.json").write_text(json.dumps({"keys": [public]}, indent=2) + "\n")
+    return key
+
+
+def load_issuer(folder: Path) -> ECKey:
+    """Load the issuer key. Raise `OperationalError` if the file is missing or invalid."""
+    path = folder / "issuer.key"
+    try:
+        key = ECKey.import_key(path.read_bytes())
+    except FileNotFoundError:
+        raise OperationalError(
+            f"{path}: no such file. Was this directory created by `tallystick network init`?"
+        ) from None
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    except ValueError as error:
+        raise OperationalError(f"{path} is not a PEM-encoded EC key: {error}") from None
+    key.ensure_kid()
+    return key
+
+
+def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
+    """Validate and return the accounts, in hex, to which a token is restricted. Raise `ValueError`
+    if the accounts and scopes conflict.
+    """
+    if Scope.READ_ACCOUNTS not in scopes:
+        if named:
+            raise ValueError("--account requires --scope read:accounts")
+        return []
+    if scopes & {Scope.READ_OWN, Scope.READ_ALL}:
+        raise ValueError(
+            "read:own and read:all cannot be combined with read:accounts, because they grant "
+            "access to other accounts"
+        )
+    if scopes & {Scope.GATEWAY, Scope.COMPLIANCE}:
+        raise ValueError(
+            "gateway and compliance act for the whole bank and cannot be bound to accounts: "
+            "issue a separate token for them"
+        )
+    try:
+        return sorted(each.hex() for each in accounts_of(named, scopes))
+    except ValueError:
+        most = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
+        raise ValueError(
+            f"--scope read:accounts requires 1 to {most} --account options of 40 hex digits each"
+        ) from None
+
+
+def issue(
+    key: ECKey,
+    chain: int,
+    subject: str,
+    scopes: Iterable[Scope],
+    participant: ParticipantId | None,
+    expires_s: int,
+    accounts: Sequence[str] = (),
+) -> str:
+    """Return a signed access token. `expires_s` is a Unix timestamp, and `accounts` are the hex ids
+    to which the token is restricted.
+    """
+    claims: dict[str, object] = {
+        "sub": subject,
+        "aud": str(chain),
+        "exp": expires_s,
+        "scope": " ".join(sorted(scope.value for scope in scopes)),
+    }
+    if participant is not None:
+        claims["participant"] = participant
+    if accounts:
+        claims["accounts"] = list(accounts)
+    return jwt.encode({"alg": "ES256", "kid": str(key.kid)}, claims, key)
+
+
+def write_private(path: Path, content: bytes) -> None:
+    """Create a file with mode 0600, failing if it already exists."""
+    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(handle, "wb") as file:
+        file.write(content)

@@ -1,0 +1,52 @@
+"""The `tallystick checkpoint show` command, which fetches a verifiable checkpoint from a running
+node.
+"""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.output import fail, say, show, words_of
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.errors import OperationalError
+
+
+def show_checkpoint(
+    config: Config,
+    token: Annotated[Path, typer.Option(help="File with an access token of any scope.")],
+    height: Annotated[
+        int | None, typer.Option(min=0, help="Block height (default: the latest checkpoint).")
+    ] = None,
+    note: Annotated[
+        bool, typer.Option("--note", help="Output a signed note, which log witnesses can cosign.")
+    ] = False,
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", help="Write the checkpoint to this file.")
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Fetch a checkpoint from a running node. Verify it with `tallystick checkpoint verify`."""
+    from tallystick.cli.node_client import NodeClient
+
+    settings = settings_of(config, as_json)
+    path = "/v1/checkpoints/" + ("latest" if height is None else str(height))
+    try:
+        if out is not None:
+            check_writable(out)
+        client = NodeClient(
+            settings.api_host,
+            settings.api_port,
+            settings.tls_certificate,
+            token.read_text().strip(),
+        )
+        found = client.read(path + ("?form=note" if note else ""))
+        if out is not None:
+            write_output(out, found)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    if out is None:
+        show(found.decode().removesuffix("\n"))
+    else:
+        say(as_json, {"file": str(out)}, f"saved to {out}")

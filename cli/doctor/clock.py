@@ -1,0 +1,62 @@
+"""Checks whether this machine's clock is synchronized with a time server (adjtimex(2)).
+
+Validators reject blocks whose timestamps are too far from their own clocks. The limit is half a
+second unless the genesis document sets another.
+"""
+
+import ctypes
+import os
+from collections.abc import Callable
+from typing import Final
+
+from tallystick.cli.doctor.findings import Finding, mend, ok, unseen
+
+PRECISION_MS: Final = 500
+"""Default limit on the clock skew between two validators."""
+_UNSYNCHRONISED: Final = 0x40
+"""STA_UNSYNC of linux/timex.h."""
+
+
+class _Timex(ctypes.Structure):
+    """The leading fields of the kernel's `struct timex`, with padding for the rest."""
+
+    _fields_ = (
+        ("modes", ctypes.c_uint),
+        ("offset", ctypes.c_long),
+        ("freq", ctypes.c_long),
+        ("maxerror", ctypes.c_long),
+        ("esterror", ctypes.c_long),
+        ("status", ctypes.c_int),
+        ("others", ctypes.c_long * 32),
+    )
+
+
+def kernel_clock() -> tuple[bool, int]:
+    """Return whether the clock is synchronized, and the kernel's maximum error estimate in
+    microseconds. This call is read-only.
+    """
+    said = _Timex()
+    if ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.byref(said)) < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return not said.status & _UNSYNCHRONISED, said.maxerror
+
+
+def look_at_clock(
+    read: Callable[[], tuple[bool, int]] = kernel_clock, precision_ms: int = PRECISION_MS
+) -> Finding:
+    """Check this machine's clock against `precision_ms`, the maximum clock skew allowed between
+    validators.
+    """
+    install = "apt-get install chrony"
+    try:
+        in_step, error_us = read()
+    except (OSError, AttributeError) as error:
+        return unseen("clock", str(error), "timedatectl")
+    if not in_step:
+        return mend("clock", "not synchronized with a time server", install)
+    if error_us > precision_ms * 1_000:
+        return mend(
+            "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install
+        )  # fmt: skip
+    return ok("clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms")

@@ -1,0 +1,66 @@
+"""The `tallystick doctor` command."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.doctor.findings import Finding, Verdict
+from tallystick.cli.options import Json, settings_of
+from tallystick.cli.output import say
+
+DATA = Path("/var/lib/tallystick")
+"""The data directory that is checked when no configuration is given."""
+EXIT_CODES = {Verdict.OK: 0, Verdict.MEND: 1, Verdict.LOOK: 3}
+
+
+def doctor(
+    config: Annotated[
+        Path | None,
+        typer.Option(
+            "--config", help="Path to node.toml, to also check the node's files and peers."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Check whether this machine is ready to run a node, and suggest a fix for each problem.
+
+    Changes nothing. Exit codes: 0 all checks passed; 3 there are warnings (look); 1 there are
+    problems to fix (mend).
+    """
+    findings = list(_findings(config, as_json))
+    worst = max(finding.verdict for finding in findings)
+    document = {
+        "verdict": worst.name.lower(),
+        "findings": [
+            {"about": each.about, "verdict": each.verdict.name.lower(), "says": each.says, "do": each.do}
+            for each in findings
+        ],
+    }  # fmt: skip
+    say(as_json, document, *map(_line, findings))
+    raise typer.Exit(EXIT_CODES[worst])
+
+
+def _findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
+    from tallystick.cli.doctor.clock import look_at_clock
+    from tallystick.cli.doctor.disk import look_at_disk
+    from tallystick.cli.doctor.node_files import look_at_node, precision_ms_of
+    from tallystick.cli.doctor.system_resources import look_at_machine
+    from tallystick.cli.doctor.versions import look_at_programs
+
+    settings = None if config is None else settings_of(config, as_json, files=False)
+    yield from look_at_programs()
+    yield from look_at_machine()
+    if settings is None:
+        yield look_at_clock()
+        yield from look_at_disk(DATA)
+        return
+    yield look_at_clock(precision_ms=precision_ms_of(settings))
+    yield from look_at_disk(settings.data.resolve())
+    yield from look_at_node(settings)
+
+
+def _line(finding: Finding) -> str:
+    advice = f"  →  {finding.do}" if finding.do else ""
+    return f"{finding.verdict.name.lower():<5} {finding.about}: {finding.says}{advice}"

@@ -1,0 +1,157 @@
+"""Checks the kernel, CPUs, memory, swap and open file limits, using /proc and /sys.
+
+This module defines the thresholds for warnings and errors. `root` is the directory that contains
+/proc and /sys, normally `/`.
+"""
+
+import os
+import platform
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from tallystick.cli.doctor.findings import Finding, look, mend, ok, unseen
+from tallystick.server.process.supervisor import OPEN_FILES_WANTED
+
+MEMORY_MB_MIN: Final = 1_024
+"""Minimum memory. A node needs 150 to 250 MB for its first few million payments, 500 MB with a
+million accounts, and as much again for the page cache.
+"""
+MEMORY_MB_WANTED: Final = 2_048
+KERNEL_MIN: Final = (5, 10)
+"""The oldest supported kernel, that of Debian 11. Older kernels no longer receive fixes."""
+CORES_WANTED: Final = 2.0
+
+
+def look_at_machine(root: Path = Path("/")) -> Iterator[Finding]:
+    """Yield the findings for this machine's kernel and resources."""
+    yield _kernel()
+    yield _processors(root)
+    yield _memory(root)
+    yield _swap(root)
+    yield _overcommit(root)
+    yield _open_files(root)
+
+
+def _kernel() -> Finding:
+    release = platform.release()
+    numbers = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
+    said = f"{platform.system()} {release}, {platform.machine()}"
+    if platform.system() != "Linux":
+        return mend("system", f"{said}: nodes require Linux")
+    if numbers < KERNEL_MIN:
+        return look(
+            "system", f"{said}: this kernel no longer receives fixes", "apt-get full-upgrade"
+        )
+    return ok("system", said)
+
+
+def _processors(root: Path) -> Finding:
+    cores = float(len(os.sched_getaffinity(0)))
+    for limit in _limits(root, "cpu.max"):
+        quota, _, period = limit.partition(" ")
+        if quota.isdigit() and period.isdigit():
+            cores = min(cores, int(quota) / int(period))
+    said = f"{cores:g} available"
+    if cores < CORES_WANTED:
+        return look(
+            "processors", f"{said}: enough to follow the network, but not for high throughput"
+        )
+    return ok("processors", said)
+
+
+def _memory(root: Path) -> Finding:
+    try:
+        known = _meminfo(root)
+        there_mb = known["MemTotal"] // 1_024
+        free_mb = known["MemAvailable"] // 1_024
+    except (OSError, KeyError, ValueError) as error:
+        return unseen("memory", f"{root / 'proc/meminfo'}: {error}")
+    limits = [int(limit) >> 20 for limit in _limits(root, "memory.max") if limit.isdigit()]
+    usable_mb = min([there_mb, *limits])
+    said = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
+    if limits and min(limits) < there_mb:
+        said = f"limited by a cgroup to {usable_mb:,} MB of {there_mb:,}"
+    if usable_mb < MEMORY_MB_MIN:
+        return mend("memory", f"{said}; {MEMORY_MB_WANTED:,} MB are recommended")
+    if usable_mb < MEMORY_MB_WANTED or free_mb < MEMORY_MB_MIN // 2:
+        return look(
+            "memory",
+            f"{said}; {MEMORY_MB_WANTED:,} MB are recommended for a node with many accounts",
+        )
+    return ok("memory", said)
+
+
+def _swap(root: Path) -> Finding:
+    try:
+        lines = (root / "proc/swaps").read_text("utf-8", "replace").splitlines()[1:]
+    except OSError as error:
+        return unseen("swap", str(error))
+    disks = [
+        line.split()[0]
+        for line in lines
+        if line.split() and not line.startswith(("/dev/zram", "/dev/dm-"))
+    ]
+    if disks:
+        return look(
+            "swap",
+            f"{', '.join(disks)}: keys in memory could be swapped to disk unencrypted",
+            "swapoff -a",
+        )
+    return ok("swap", "no unencrypted swap on disk")
+
+
+def _overcommit(root: Path) -> Finding:
+    try:
+        mode = (root / "proc/sys/vm/overcommit_memory").read_text().strip()
+    except OSError as error:
+        return unseen("overcommit", str(error))
+    if mode == "2":
+        return look("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
+                    "sysctl vm.overcommit_memory=0")  # fmt: skip
+    return ok("overcommit", "enabled")
+
+
+def _open_files(root: Path) -> Finding:
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_WANTED:
+        return look(
+            "open files",
+            f"the limit is {hard:,}, but a node needs {OPEN_FILES_WANTED:,}; `tallystick node "
+            "install` sets this for the service",
+            f"ulimit -Hn {OPEN_FILES_WANTED}",
+        )
+    try:
+        used, _, most = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
+    except (OSError, ValueError) as error:
+        return unseen("open files", str(error))
+    if most - used < OPEN_FILES_WANTED:
+        return mend("open files", f"{used:,} of the system-wide limit of {most:,} are in use", f"sysctl fs.file-max={most * 4}")  # fmt: skip
+    return ok("open files", f"a process can open {OPEN_FILES_WANTED:,} files")
+
+
+def _meminfo(root: Path) -> dict[str, int]:
+    """Parse /proc/meminfo. Most values are in kB."""
+    lines = (root / "proc/meminfo").read_text().splitlines()
+    return {name: int(rest.split()[0]) for name, _, rest in (line.partition(":") for line in lines)}
+
+
+def _limits(root: Path, name: str) -> Iterator[str]:
+    """Yield the contents of a cgroup file for this process's cgroup and its ancestors (cgroups(7),
+    version 2).
+    """
+    try:
+        groups = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    own = next((line[3:] for line in groups if line.startswith("0::")), None)
+    if own is None:
+        return
+    top = root / "sys/fs/cgroup"
+    folder = top / own.strip("/")
+    while folder != top and folder.is_relative_to(top):
+        with suppress(OSError):  # the group has no such limit
+            yield (folder / name).read_text().strip()
+        folder = folder.parent

@@ -1,0 +1,179 @@
+"""Reads backend servers from network.json and converts them into values that are safe to put in a
+proxy configuration.
+
+Names become labels of letters, digits and dashes, and URLs become a host and a port. Entries that
+cannot be converted raise an error.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from ipaddress import IPv6Address, ip_address
+from itertools import count
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from cryptography import x509
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.wallet.transport.network_file import EndpointEntry
+
+LABEL_LENGTH_MAX: Final = 40
+_HOST: Final = re.compile(
+    r"(?=.{1,253}$)[a-z0-9]([a-z0-9-]{0,62})(\.[a-z0-9]([a-z0-9-]{0,62}))*", re.IGNORECASE
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A host and TCP port."""
+
+    host: str
+    """A validated IP address or DNS name."""
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def is_name(self) -> bool:
+        """Whether the host requires a DNS lookup."""
+        return not _is_ip(self.host) and self.host.lower() != "localhost"
+
+    def after(self, ports: int) -> "Address":
+        """Return this address with `ports` added to its port. Raise `OperationalError` if that
+        exceeds 65535.
+        """
+        if self.port + ports > 65_535:
+            raise OperationalError(
+                f"{self}: the port is too high; the next {ports} ports must also be below 65536"
+            )
+        return Address(self.host, self.port + ports)
+
+
+@dataclass(frozen=True, slots=True)
+class BackEnd:
+    """One server behind a load balancer."""
+
+    label: str
+    """The server's name in the configuration, unique within its list."""
+    address: Address
+    certificate: Path
+    """The certificate to verify the server against: its own self-signed one, or its CA's."""
+
+
+def address_of(text: str) -> Address:
+    """Parse `HOST:PORT`, with IPv6 addresses in brackets. Raise `OperationalError` if it is
+    invalid.
+    """
+    return _address(f"//{text}", text, None)
+
+
+def back_ends_of(entries: Sequence[EndpointEntry], folder: Path) -> tuple[BackEnd, ...]:
+    """Convert entries of the network.json in `folder` into backends. Raise `OperationalError` for
+    an unusable entry.
+    """
+    labels = _labels([entry.name for entry in entries])
+    return tuple(
+        BackEnd(label, _url_address(entry), certificate_of(entry, folder))
+        for label, entry in zip(labels, entries, strict=True)
+    )
+
+
+def certificate_of(entry: EndpointEntry, folder: Path) -> Path:
+    """Return the absolute path of an entry's certificate. Raise `OperationalError` if it is missing
+    or the path cannot be used in a configuration file.
+    """
+    if not entry.certificate:
+        raise OperationalError(
+            f"{entry.name!r} has no certificate in network.json, so health checks cannot "
+            "authenticate it"
+        )
+    path = (folder / entry.certificate).resolve()
+    if not str(path).isprintable():
+        raise OperationalError(
+            f"{str(path)!r}: the path contains characters that are not allowed in a configuration "
+            "file"
+        )
+    if not path.is_file():
+        raise OperationalError(f"{path}: no such certificate file (configured for {entry.name!r})")
+    return path
+
+
+def common_name(certificates: Sequence[bytes]) -> str:
+    """Return a host name that all of these PEM certificates cover. Raise `OperationalError` if
+    there is none.
+    """
+    shared: set[str] | None = None
+    for pem in certificates:
+        try:
+            found = x509.load_pem_x509_certificate(pem)
+            names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        except (ValueError, x509.ExtensionNotFound):
+            raise OperationalError(
+                "a books service certificate is invalid or has no host name"
+            ) from None
+        hosts = set(names.get_values_for_type(x509.DNSName))
+        shared = hosts if shared is None else shared & hosts
+    usable = sorted(name for name in shared or () if _HOST.fullmatch(name))
+    if not usable:
+        raise OperationalError("the books service certificates have no host name in common")
+    return "localhost" if "localhost" in usable else usable[0]
+
+
+def host_of(text: str) -> str:
+    """Return `text` if it is a valid host name or IP address, otherwise raise
+    `OperationalError`.
+    """
+    if not (_is_ip(text) or _HOST.fullmatch(text)):
+        raise OperationalError(f"{text!r} is not a valid host name, such as books.bank.example")
+    return text
+
+
+def _url_address(entry: EndpointEntry) -> Address:
+    parts = urlsplit(entry.url)
+    if parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc:
+        raise OperationalError(
+            f"{entry.name!r}: {entry.url!r} must contain only a host and a port to be used "
+            "behind a load balancer"
+        )
+    return _address(entry.url, entry.url, 443)
+
+
+def _address(url: str, shown: str, usual_port: int | None) -> Address:
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname or "", parts.port or usual_port
+    except ValueError:
+        host, port = "", None
+    if port is None or not (_is_ip(host) or _HOST.fullmatch(host)):
+        raise OperationalError(f"{shown!r} is not HOST:PORT, such as 127.0.0.1:7443 or [::1]:7443")
+    return Address(host, port)
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return False
+    return not (isinstance(address, IPv6Address) and address.scope_id)
+
+
+def _labels(names: Sequence[str]) -> list[str]:
+    """Return a unique label for each name, made of its ASCII letters and digits. Empty or duplicate
+    labels get a number.
+    """
+    made: list[str] = []
+    taken = {"server"}
+    for name in names:
+        plain = re.sub(r"[^A-Za-z0-9]+", "-", name).strip("-")[:LABEL_LENGTH_MAX] or "server"
+        numbered = (f"{plain}-{number}" for number in count(1))
+        label = (
+            plain
+            if plain.lower() not in taken
+            else next(each for each in numbered if each.lower() not in taken)
+        )
+        taken.add(label.lower())
+        made.append(label)
+    return made

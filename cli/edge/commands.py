@@ -1,0 +1,174 @@
+"""The `tallystick network edge` commands: `haproxy`, `nginx` and `drain`."""
+
+import json
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.options import Json
+from tallystick.cli.output import fail, say, show, words_of
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError
+
+edge_app = typer.Typer(
+    no_args_is_help=True,
+    help="Generate load balancer and reverse proxy configurations for a network.",
+)
+
+Network = Annotated[
+    Path, typer.Option("--network", metavar="DIR", help="Path to network.json, or its directory.")
+]
+Out = Annotated[
+    Path | None,
+    typer.Option("--out", metavar="FILE", help="Output file (default: standard output)."),
+]
+
+
+@edge_app.command("haproxy")
+def haproxy(
+    network: Network,
+    out: Out = None,
+    listen: Annotated[
+        str,
+        typer.Option(
+            metavar="ADDRESS:PORT",
+            help="Listening address for the nodes. The books service uses the next port, and the "
+            "web3 server the one after that.",
+        ),
+    ] = "127.0.0.1:7443",
+    web3: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--web3",
+            metavar="HOST:PORT",
+            help="Also balance this web3 server, which uses the certificate of its books service. "
+            "Can be repeated.",
+        ),
+    ] = None,
+    wallets: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Also write a network file that directs wallets to the load balancer.",
+        ),
+    ] = None,
+    socket: Annotated[
+        Path | None,
+        typer.Option(help="Path of a Unix admin socket for status, statistics and draining."),
+    ] = None,
+    user: Annotated[
+        str,
+        typer.Option(
+            help="User that HAProxy switches to after starting as root. If empty, it does not switch."
+        ),
+    ] = "haproxy",
+    as_json: Json = False,
+) -> None:
+    """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
+    from tallystick.cli.edge.proxy_plan import haproxy_plan
+    from tallystick.wallet.errors import BadFile
+
+    try:
+        plan = haproxy_plan(network, listen, web3 or [], user, socket)
+        if wallets is not None:
+            write_output(wallets, plan.wallets_file(wallets.parent).encode())
+        if out is None:
+            show(plan.text.rstrip("\n"))
+            return
+        write_output(out, plan.text.encode())
+    except (OSError, OperationalError, BadFile) as error:
+        fail(as_json, words_of(error))
+    shown = json.dumps({"balancers": plan.balancers}, indent=2)
+    say(
+        as_json,
+        {"file": str(out), "balancers": plan.balancers},
+        f"Wrote {out}. Check it with: haproxy -c -f {out}",
+        "Add this to the wallets' network.json so that they use the load balancer:",
+        shown,
+    )
+
+
+@edge_app.command("nginx")
+def nginx(
+    network: Network,
+    out: Annotated[
+        Path,
+        typer.Option(
+            "--out",
+            metavar="FILE",
+            help="Output file. The books service certificates are written next to it.",
+        ),
+    ],
+    certificate: Annotated[
+        Path, typer.Option(help="PEM certificate chain to present to browsers.")
+    ],
+    key: Annotated[Path, typer.Option(help="PEM private key for --certificate.")],
+    name: Annotated[str, typer.Option(help="Public host name of the site.")] = "localhost",
+    listen: Annotated[
+        str, typer.Option(metavar="ADDRESS:PORT", help="Address to listen on.")
+    ] = "127.0.0.1:7450",
+    cache: Annotated[
+        Path, typer.Option(metavar="DIR", help="Cache directory, which nginx creates.")
+    ] = Path("/var/cache/tallystick"),
+    log: Annotated[Path, typer.Option(metavar="FILE", help="Access log file.")] = Path(
+        "/var/log/nginx/tallystick.log"
+    ),
+    as_json: Json = False,
+) -> None:
+    """Generate an nginx configuration for the web pages of the books service, with TLS termination
+    and static file caching.
+    """
+    from tallystick.cli.edge.backends import address_of, host_of
+    from tallystick.cli.edge.nginx import Site
+    from tallystick.cli.edge.proxy_plan import nginx_plan
+    from tallystick.wallet.errors import BadFile
+
+    trusted = out.absolute().with_name(f"{out.name}.books.pem")
+    try:
+        files = (each.absolute() for each in (certificate, key, cache, log))
+        plan = nginx_plan(network, Site(address_of(listen), host_of(name), *files), trusted)
+        write_output(trusted, plan.certificates)
+        write_output(out, plan.text.encode())
+    except (OSError, OperationalError, BadFile) as error:
+        fail(as_json, words_of(error))
+    say(
+        as_json,
+        {"file": str(out), "address": f"https://{name}:{address_of(listen).port}/"},
+        f"Wrote {out} and {trusted}. Include the first file in nginx's http {{ … }} block.",
+        f"The pages will be served at https://{name}:{address_of(listen).port}/",
+    )
+
+
+@edge_app.command("drain")
+def drain(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of a node or a books service.")],
+    socket: Annotated[
+        Path, typer.Option(help="HAProxy's admin socket, as passed to `haproxy --socket`.")
+    ],
+    wait: Annotated[
+        float, typer.Option(min=0, max=3_600, help="Seconds to wait for open connections to close.")
+    ] = 10.0,
+    back: Annotated[bool, typer.Option("--back", help="Return the server to service.")] = False,
+    as_json: Json = False,
+) -> None:
+    """Drain a server from the load balancer before stopping it. Use `--back` after it has
+    restarted.
+    """
+    from tallystick.cli.edge.haproxy_socket import Control
+
+    cut = 0
+    try:
+        if back:
+            Control(socket).take_back(name)
+        else:
+            cut = Control(socket).drain(name, wait)
+    except (OSError, OperationalError) as error:
+        fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
+    left = f"{cut} connections were terminated" if cut else "no connections were terminated"
+    done = (
+        f"{name} will receive connections once it is ready"
+        if back
+        else f"{name} can be stopped: {left}"
+    )
+    say(as_json, {"name": name, "drained": not back, "cut": cut}, done)

@@ -1,0 +1,412 @@
+"""The `tallystick fraud` commands, which train, evaluate, approve and run fraud models."""
+
+import json
+import time
+from collections.abc import Awaitable, Callable
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from tallystick.cli.output import fail, say, show, words_of
+from tallystick.common.install_hint import pip_install
+from tallystick.network.wire.errors import OperationalError, Refused
+
+if TYPE_CHECKING:
+    from tallystick.services.books.read_snapshot import Books
+    from tallystick.services.books.store.fraud_tables import Health
+    from tallystick.services.fraud.config import FraudConfig
+    from tallystick.services.fraud.model_approval import Standing, What
+    from tallystick.wallet.keys.signers import LocalSigner
+
+T = TypeVar("T")
+
+fraud_app = typer.Typer(
+    no_args_is_help=True,
+    help="Score payments for fraud, and train, evaluate and approve the models.",
+)
+
+
+def fraud_needs() -> str:
+    """Return installation instructions for the fraud service's optional dependencies."""
+    return f"""\
+This command requires the fraud model libraries. Install them with:
+    {pip_install("books", "fraud")}\
+"""
+
+
+Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
+As = Annotated[str, typer.Option("--as", help="Your name, as listed under `people` in fraud.toml.")]
+Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Path to your keystore file.")]
+PasswordFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--password-file", help="File with the keystore password. If omitted, you are prompted."
+    ),
+]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Model = Annotated[str, typer.Argument(help="The model's name, or a unique prefix of it.")]
+Days = Annotated[int, typer.Option(min=8, max=365, help="Days of synthetic payments per town.")]
+People = Annotated[
+    int, typer.Option(min=100, max=20_000, help="Number of customers per synthetic town.")
+]
+
+HERE = Path("fraud.toml")
+
+
+@fraud_app.callback()
+def _installed(context: typer.Context) -> None:
+    if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river")):
+        typer.echo(fraud_needs(), err=True)
+        raise typer.Exit(1)
+    if context.invoked_subcommand not in ("install", "models", "status"):
+        _load_lightgbm()
+
+
+def _load_lightgbm() -> None:
+    """Exit with a message if LightGBM's native library does not load."""
+    try:
+        import_module("lightgbm")
+    except OSError as error:
+        typer.echo(f"error: LightGBM cannot be loaded: {error}", err=True)
+        if "libgomp" in str(error):
+            typer.echo(
+                "Install the OpenMP runtime: sudo apt-get install libgomp1 (Debian, Ubuntu),"
+                " or sudo dnf install libgomp (RHEL, Fedora)",
+                err=True,
+            )
+        raise typer.Exit(1) from None
+
+
+@fraud_app.command("run")
+def run(config: Config = HERE, as_json: Json = False) -> None:
+    """Score payments and serve score requests from nodes until SIGTERM. Logs JSON lines to standard
+    error.
+    """
+    from tallystick.services.fraud.service import run_fraud
+
+    def ready(address: str) -> None:
+        say(
+            as_json,
+            {"name": "fraud", "address": address},
+            f"fraud runs; status at {address}/readyz",
+        )
+
+    try:
+        settings = _settings(config)
+        signer = None
+        if settings.keystore is not None:
+            signer = _signer(settings.keystore, settings.password_file)
+        code = run_fraud(settings, signer, ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    raise typer.Exit(code)
+
+
+@fraud_app.command("train")
+def train(
+    name: As,
+    keystore: Keystore,
+    config: Config = HERE,
+    password_file: PasswordFile = None,
+    ledger: Annotated[
+        bool,
+        typer.Option(
+            "--ledger",
+            help="Also train on real payments from the books database, labelled with officers' "
+            "dispositions.",
+        ),
+    ] = False,
+    days: Days = 30,
+    people: People = 600,
+    towns: Annotated[int, typer.Option(min=1, max=100, help="Number of synthetic towns.")] = 3,
+    seed: Annotated[
+        int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
+    ] = 0,
+    as_json: Json = False,
+) -> None:
+    """Train and evaluate a model, and sign it as its author. The same data always produces the same
+    model.
+    """
+    from tallystick.services.fraud.ledger_examples import examples_in, together
+    from tallystick.services.fraud.model_approval import check_person, decide, standing
+    from tallystick.services.fraud.model_builder import Size, make_model, practised
+
+    try:
+        settings, signer = _settings(config), _signer(keystore, password_file)
+        # Training is slow, so check first that its result can be signed and recorded.
+        check_person(settings.keys, name, signer)
+        standing(settings.models, settings.keys, settings.trusted_until)
+        found = _asked(settings, examples_in) if ledger else []
+        size = Size(days, people, towns)
+        examples = practised(size, seed)
+        source = f"{towns} synthetic towns of {people} people over {days} days, from seed {seed}"
+        if ledger:
+            judged = sum(each.is_judged for each in found)
+            source = (
+                f"{len(found)} ledger payments, {judged} of them reviewed by officers, and {source}"
+            )
+            examples = together(examples, found)
+        model = make_model(settings.models, examples, source, size)
+        now = decide(
+            settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    lines = (
+        f"{model}: trained by {name}",
+        f"Training data: {source}.",
+        f"Model card: {settings.models / model / 'card.md'}",
+        (
+            f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
+            "--keystore FILE"
+        ),
+    )
+    say(as_json, _document(now) | {"model": model}, *lines)
+
+
+@fraud_app.command("judge", hidden=True)
+@fraud_app.command("evaluate")
+def evaluate(
+    model: Model,
+    config: Config = HERE,
+    days: Days = 30,
+    people: People = 600,
+    seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
+    as_json: Json = False,
+) -> None:
+    """Evaluate a model on synthetic towns that were not used for its training or its model card."""
+    import msgspec
+
+    from tallystick.services.fraud.model_builder import JUDGED_SEED, Size, judge, table_of
+    from tallystick.services.fraud.models.model_store import load_model
+
+    try:
+        settings = _settings(config)
+        found = load_model(settings.models, _whole(settings, model))
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    lines = judge(found, Size(days, people), JUDGED_SEED + seed)
+    show(json.dumps(msgspec.to_builtins(lines), indent=2) if as_json else table_of(lines))
+
+
+@fraud_app.command("approve")
+def approve(
+    model: Model,
+    name: As,
+    keystore: Keystore,
+    config: Config = HERE,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Approve and activate a model that another person trained."""
+    _decide("approved", model, name, keystore, config, password_file, as_json)
+
+
+@fraud_app.command("back", hidden=True)
+@fraud_app.command("rollback")
+def rollback(
+    name: As,
+    keystore: Keystore,
+    config: Config = HERE,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Roll back to the previously active model."""
+    _decide("back", "", name, keystore, config, password_file, as_json)
+
+
+@fraud_app.command("models")
+def models(config: Config = HERE, as_json: Json = False) -> None:
+    """Show the active model and any model that is awaiting approval."""
+    from tallystick.services.fraud.model_approval import standing
+
+    try:
+        settings = _settings(config)
+        now = standing(settings.models, settings.keys, settings.trusted_until)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    last = f"last decision: {now.last}" if now.last else f"{settings.models} contains no decisions."
+    say(as_json, _document(now), *_lines(now), last)
+
+
+@fraud_app.command("status")
+def status(config: Config = HERE, as_json: Json = False) -> None:
+    """Show the fraud service's status and any model drift. Exits with 1 if there is drift or the
+    service has stopped reporting.
+    """
+    import msgspec
+
+    from tallystick.services.books.queries.fraud_alerts import SILENT_MS, told_health
+
+    try:
+        found = _asked(_settings(config), lambda books: books.database.read(told_health))
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    if found is None:
+        fail(
+            as_json,
+            "no fraud service has run on this books database; start one with `tallystick fraud "
+            "run`",
+        )
+    now, told_ms = found
+    silent_s = time.time_ns() // 1_000_000_000 - told_ms // 1_000
+    is_silent = silent_s * 1_000 > SILENT_MS
+    silence = [f"The service has not reported for {silent_s} s. Last known status:"] * is_silent
+    say(as_json, msgspec.to_builtins(now) | {"silent": is_silent}, *silence, *_how(now))
+    raise typer.Exit(int(is_silent or now.is_score_drift or bool(now.drifted)))
+
+
+@fraud_app.command("replay")
+def replay(config: Config = HERE, as_json: Json = False) -> None:
+    """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
+    any feature or score differs.
+    """
+    from tallystick.services.books.cursor import place_at
+    from tallystick.services.fraud import replay as replaying
+
+    try:
+        settings = _settings(config)
+        loads = replaying.models_in(settings.models)
+        found = _asked(settings, lambda books: replaying.replay(books, loads))
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    if not found.payments and not found.differ:
+        fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
+    differ = [(str(place_at(each.after + 1)), str(place_at(each.until))) for each in found.differ]
+    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in differ]  # fmt: skip
+    same = (
+        f"{found.payments:,} payments have the same features and scores as recorded, bit for bit."
+    )
+    document = {"payments": found.payments, "models": found.models, "differ": differ}
+    say(as_json, document, *(lines or [same]))
+    raise typer.Exit(int(bool(differ)))
+
+
+def _asked(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T:
+    """Run `ask` on the books database and return its result. Raise `OperationalError` if the
+    database is unavailable.
+    """
+    import asyncio
+
+    from tallystick.services.fraud.config import open_ledger
+
+    async def asked() -> T:
+        books = open_ledger(settings)
+        try:
+            return await ask(books)
+        except Refused as refused:
+            raise OperationalError(refused.detail) from None
+        finally:
+            await books.database.close()
+
+    return asyncio.run(asked())
+
+
+def _how(now: "Health") -> list[str]:
+    counts = (
+        f"Model {now.model[:12]} is active" if now.is_approved else "The online model is active"
+    )
+    lines = [f"{counts}; payments are scored up to block {now.height:,}."]
+    if not now.judged:
+        return [*lines, "Too few payments have been scored to measure drift."]
+    lines.append(
+        f"Of the last {now.judged:,} payments, {now.odd_per_mille / 10} % are anomalous; 1 % "
+        "is normal."
+    )
+    if now.shadow:
+        lines.append(
+            f"Shadow model {now.shadow[:12]} rates {now.shadow_odd_per_mille / 10} % as anomalous."
+        )
+    lines += ["Drift: far more payments are anomalous than expected."] * now.is_score_drift
+    lines += [f"Drift: {each.words} (stability index {each.index / 100})." for each in now.drifted]
+    if now.is_score_drift or now.drifted:
+        lines.append(
+            "Retrain on recent payments (fraud train --ledger), or roll back this model "
+            "(fraud rollback)."
+        )
+    return lines
+
+
+def _decide(
+    what: "What", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
+) -> None:  # fmt: skip
+    from tallystick.services.fraud.model_approval import decide
+    from tallystick.services.fraud.models.model_store import load_model
+
+    try:
+        settings = _settings(config)
+        if what == "approved":
+            model = _whole(settings, model)
+            load_model(settings.models, model)  # never approve a model that cannot be loaded
+        signer = _signer(keystore, password_file)
+        now = decide(
+            settings.models, settings.keys, what, model, name, signer, settings.trusted_until
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    if what == "back" and now.running is not None:
+        try:
+            load_model(settings.models, now.running)
+        except OperationalError as error:
+            fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
+    say(as_json, _document(now), *_lines(now))
+
+
+def _document(now: "Standing") -> dict[str, object]:
+    return {
+        "counts": now.running,
+        "shadow": now.shadow,
+        "authors": dict(now.authors),
+        "last": now.last,
+    }
+
+
+def _lines(now: "Standing") -> list[str]:
+    if now.running is None:
+        lines = [
+            "No model is approved: the online model, which learns from live payments, is active."
+        ]
+    else:
+        lines = [f"{now.running}: active; trained by {now.authors[now.running]}"]
+    if now.shadow is not None:
+        lines.append(f"{now.shadow}: awaiting approval; trained by {now.authors[now.shadow]}")
+    return lines
+
+
+def _settings(path: Path) -> "FraudConfig":
+    from tallystick.services.fraud.config import load_config
+
+    return load_config(path)
+
+
+def _signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
+    from tallystick.wallet.errors import BadFile, BadKeystore
+    from tallystick.wallet.keys.signers import LocalSigner
+    from tallystick.wallet.transport.secret_file import read_secret_text
+
+    try:
+        if password_file is None:
+            password: str = typer.prompt("Password", hide_input=True, err=True)
+        else:
+            password = read_secret_text(password_file)
+        return LocalSigner.from_keystore(keystore, password)
+    except (BadFile, BadKeystore) as error:
+        raise OperationalError(str(error)) from None
+
+
+def _whole(settings: "FraudConfig", begin: str) -> str:
+    """Return the full name of the only model that starts with `begin`. Otherwise raise
+    `OperationalError`, listing the available models.
+    """
+    folders = settings.models.iterdir() if settings.models.is_dir() else ()
+    names = sorted(each.name for each in folders if each.is_dir())
+    found = [each for each in names if begin and each.startswith(begin)]
+    if len(found) == 1:
+        return found[0]
+    known = ", ".join(each[:12] for each in names) or "none"
+    raise OperationalError(
+        f"{begin!r} matches {len(found)} models in {settings.models}; available models: {known}"
+    )

@@ -1,0 +1,83 @@
+"""The `tallystick iso report` command, which writes an account's daily statement or report as ISO
+20022 messages.
+"""
+
+import asyncio
+from datetime import UTC, date, datetime
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books import books_need
+from tallystick.cli.output import fail, say, words_of
+from tallystick.network.wire.errors import OperationalError, Refused
+
+KINDS = ("camt.052", "camt.053", "camt.054")
+
+
+def report(
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    account: Annotated[
+        str,
+        typer.Option(help="Account id as 40 hex digits, or bank and account number such as 2-17."),
+    ],
+    day: Annotated[
+        str, typer.Option(help="Date in the books service's time zone, such as 2026-12-23.")
+    ],
+    kind: Annotated[
+        str,
+        typer.Option(
+            help="camt.053 for a completed day, camt.052 for any day including today, or camt.054 "
+            "for entries only."
+        ),
+    ] = KINDS[1],
+    folder: Annotated[
+        Path,
+        typer.Option(
+            metavar="DIR", help="Output directory. One file is written per currency and page."
+        ),
+    ] = Path(),
+    bic: Annotated[
+        str, typer.Option(help="Your bank's BIC. If omitted, messages use the bank's name.")
+    ] = "",
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Write an account's report for one day, with the opening balance, entries and closing balance
+    in each currency.
+
+    Running it again overwrites the files. The books service can keep running.
+    """
+    try:
+        import sqlalchemy  # noqa: F401
+    except ModuleNotFoundError:
+        fail(as_json, books_need())
+    from tallystick.network.iso20022.field_formats import FORMATS
+    from tallystick.network.iso20022.identifier_codes import bic_fault
+    from tallystick.services.iso.report_files import write_reports
+
+    if kind[:8] not in KINDS:
+        raise typer.BadParameter(f"{kind} is not one of {', '.join(KINDS)}", param_hint="--kind")
+    try:
+        wanted = date.fromisoformat(day)
+    except ValueError:
+        raise typer.BadParameter(
+            f"{day} is not a date such as 2026-12-23", param_hint="--day"
+        ) from None
+    fault = (FORMATS["bic"].misfit(bic) or bic_fault(bic)) if bic else None
+    if fault is not None:
+        raise typer.BadParameter(f"{bic} {fault}", param_hint="--bic")
+    try:
+        files = asyncio.run(
+            write_reports(config, account, wanted, kind[:8], folder, bic, datetime.now(UTC))
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    except Refused as refused:
+        fail(as_json, refused.detail)
+    names = [str(file) for file in files]
+    nothing = (
+        "no file written: the account has never held a currency that ISO 20022 messages can "
+        "represent"
+    )
+    say(as_json, {"files": names}, *(names or [nothing]))

@@ -1,0 +1,263 @@
+"""The `tallystick ledger` commands: verify, repair, backup, restore, prune, compare and export.
+
+Exit codes: 0 success, the ledger is intact, or the ledgers match; 1 failure, explained in the
+message; 2 invalid command line; 3 a stored record is damaged or missing, or the ledgers differ; 4
+this release computes a different result for certified blocks, which a repair cannot fix.
+
+Each command imports its implementation lazily to keep startup fast.
+"""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.output import fail, words_of
+
+ledger_app = typer.Typer(
+    no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
+)
+
+Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
+Opens = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--key",
+        metavar="SOURCE",
+        help="Additional decryption key, besides those in --config: file:PATH, env:NAME or "
+        "pkcs11:… Can be repeated.",
+    ),
+]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+@ledger_app.command("verify")
+def verify(
+    target: Annotated[
+        Path | None, typer.Argument(metavar="[DIR]", help="A data directory, backup or archive.")
+    ] = None,
+    config: Annotated[Path | None, typer.Option("--config", help="Path to node.toml.")] = None,
+    genesis: Annotated[
+        Path | None,
+        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
+    ] = None,
+    depth: Annotated[
+        str,
+        typer.Option(
+            "--depth",
+            "--level",
+            help="records, headers, merkle or execute. Each includes the previous checks.",
+        ),
+    ] = "merkle",
+    key: Opens = None,
+    as_json: Json = False,
+) -> None:
+    """Verify a backup, or a stopped node's ledger and archive, and report every damaged record.
+    Changes nothing.
+    """
+    from tallystick.cli.ledger.verify import verify_ledger
+
+    verify_ledger(target, config, genesis, depth, key or (), as_json)
+
+
+@ledger_app.command("repair")
+def repair(
+    config: Config,
+    rebuild: Annotated[
+        bool, typer.Option("--rebuild", help="Rebuild the ledger even if no damage is found.")
+    ] = False,
+    snapshot: Annotated[
+        bool,
+        typer.Option(
+            "--from-snapshot",
+            help="Rebuild from the validators' snapshot, for a node that was offline for longer "
+            "than they keep blocks.",
+        ),
+    ] = False,
+    give_up_held: Annotated[
+        bool,
+        typer.Option(
+            "--give-up-held",
+            help="Continue even if pending payments that this node stored for other nodes are lost.",
+        ),
+    ] = False,
+    archive: Annotated[
+        Path | None,
+        typer.Option(
+            "--archive", help="The node's archive directory, if it is not set in node.toml."
+        ),
+    ] = None,
+    key: Opens = None,
+    as_json: Json = False,
+) -> None:
+    """Find damage in a stopped node's ledger and rebuild it from certified blocks, taken from the
+    node itself, its archive or its peers.
+    """
+    from tallystick.cli.ledger.repair import repair_ledger
+
+    repair_ledger(config, rebuild, snapshot, give_up_held, as_json, archive, key or ())
+
+
+@ledger_app.command("backup")
+def backup(
+    config: Config,
+    to: Annotated[
+        Path, typer.Option("--to", help="Destination directory, which must be empty or not exist.")
+    ],
+    token: Annotated[
+        Path | None,
+        typer.Option(
+            help="File with a token that has the operate scope. Required if the node is running."
+        ),
+    ] = None,
+    key: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SOURCE",
+            help="Encrypt with this key instead of the node's: file:PATH, env:NAME or pkcs11:…",
+        ),
+    ] = None,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="Create a timestamped subdirectory of --to for each backup, and keep the latest N.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Back up the certified ledger of a stopped or running node. The backup is encrypted if the
+    node's data is.
+    """
+    from tallystick.cli.ledger.backup import back_up
+    from tallystick.cli.ledger.backup_retention import drop_old, next_folder
+
+    back_up(config, to if keep is None else next_folder(to), token, key, as_json)
+    if keep is not None:
+        try:
+            drop_old(to, keep)
+        except OSError as error:
+            fail(
+                as_json,
+                f"the backup was created, but an old one could not be deleted: {words_of(error)}",
+            )
+
+
+@ledger_app.command("restore")
+def restore(
+    source: Annotated[Path, typer.Argument(metavar="BACKUP", help="The backup directory.")],
+    config: Config,
+    depth: Annotated[
+        str,
+        typer.Option(
+            "--depth",
+            "--level",
+            help="merkle, or execute to also re-execute every block.",
+        ),
+    ] = "merkle",
+    key: Opens = None,
+    as_json: Json = False,
+) -> None:
+    """Restore a node's ledger from a backup, after verifying its contents and the quorum
+    certificate for its state root.
+    """
+    from tallystick.cli.ledger.backup import restore_ledger
+
+    restore_ledger(source, config, depth, key or (), as_json)
+
+
+@ledger_app.command("prune")
+def prune(
+    config: Config,
+    archive: Annotated[
+        Path, typer.Option("--archive", help="The archive directory. Created if it does not exist.")
+    ],
+    back: Annotated[
+        bool, typer.Option("--put-back", help="Restore blocks from the archive.")
+    ] = False,
+    key: Opens = None,
+    as_json: Json = False,
+) -> None:
+    """Move a stopped node's old blocks to an archive. Balances and their proofs remain
+    available.
+    """
+    from tallystick.cli.ledger.prune import prune_ledger
+
+    prune_ledger(config, archive, back, key or (), as_json)
+
+
+@ledger_app.command("compare")
+def compare(
+    a: Annotated[
+        str, typer.Argument(help="A node.toml, data directory, backup, or a node's https URL.")
+    ],
+    b: Annotated[
+        str, typer.Argument(help="The ledger to compare it with, in any of the same forms.")
+    ],
+    genesis: Annotated[Path, typer.Option("--genesis", help="The network's genesis file.")],
+    token: Annotated[
+        Path | None,
+        typer.Option(help="File with a token that has the read:all scope. Required for a URL."),
+    ] = None,
+    certificate: Annotated[
+        Path | None, typer.Option(help="The node's certificate file. Required for a URL.")
+    ] = None,
+    evidence: Annotated[
+        Path | None, typer.Option(help="Write evidence from both ledgers to this JSON file.")
+    ] = None,
+    key: Opens = None,
+    as_json: Json = False,
+) -> None:
+    """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if they
+    differ.
+    """
+    from tallystick.cli.ledger.compare import compare_ledgers
+
+    compare_ledgers((a, b), genesis, (certificate, token), evidence, key or (), as_json)
+
+
+@ledger_app.command("export")
+def export(
+    config: Config,
+    token: Annotated[Path, typer.Option(help="File with an access token of any scope.")],
+    tiles: Annotated[
+        Path,
+        typer.Option(help="Output directory for the static files. Created if it does not exist."),
+    ],
+    cosigned: Annotated[
+        Path | None,
+        typer.Option(
+            help="Instead of exporting, add the signatures from this cosigned note to the "
+            "directory's checkpoint."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Export a running node's history up to its latest checkpoint as static tiles for a web server.
+    Only new files are written.
+    """
+    from tallystick.cli.ledger.export import add_cosignatures, export_tiles
+    from tallystick.cli.node_client import NodeClient
+    from tallystick.cli.options import settings_of
+    from tallystick.cli.output import fail, say
+    from tallystick.network.wire.errors import OperationalError
+    from tallystick.network.wire.genesis import genesis_from_json
+
+    settings = settings_of(config, as_json)
+    try:
+        if cosigned is not None:
+            added = add_cosignatures(tiles, cosigned.read_bytes())
+            say(as_json, {"lines": added}, f"{added} lines added to {tiles / 'checkpoint'}")
+            return
+        client = NodeClient(
+            settings.api_host,
+            settings.api_port,
+            settings.tls_certificate,
+            token.read_text().strip(),
+        )
+        done = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
+    except (OSError, OperationalError) as error:
+        fail(as_json, str(error))
+    said = {"size": done.size, "files": done.written}
+    say(as_json, said, f"{tiles} contains {done.size} block hashes; {done.written} files are new")

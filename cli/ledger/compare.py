@@ -1,0 +1,166 @@
+"""Implements `tallystick ledger compare`, including comparison with a running node over its API."""
+
+import json
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import typer
+
+from tallystick.cli.ledger.ledger_source import opened, place_of, read_genesis
+from tallystick.cli.ledger.progress_output import Display
+from tallystick.cli.node_client import NodeClient
+from tallystick.cli.output import fail, say, words_of
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.proofs.json_format import from_document, receipt_from_bytes
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.proofs.receipts import OUTCOME
+from tallystick.network.wire.blocks import HEADER, RESULT, Header, Result
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.transactions.codec import body_id, decode
+from tallystick.node.core.ports import Store
+from tallystick.node.maintenance.backup.manifest import CERTIFICATE
+from tallystick.node.maintenance.store_factory import scratch_in
+from tallystick.node.maintenance.verify.findings import EXIT_DAMAGED
+from tallystick.node.maintenance.verify.ledger_diff import (
+    Difference,
+    Seen,
+    Side,
+    StoredSide,
+    compare,
+)
+
+
+def compare_ledgers(
+    names: tuple[str, str],
+    genesis: Path,
+    credentials: tuple[Path | None, Path | None],
+    evidence: Path | None,
+    opens: Sequence[str],
+    as_json: bool,
+) -> None:
+    """Print where two ledgers diverge, and exit with 3 if they do. `credentials` are the
+    certificate and token for a node given by URL.
+    """
+    display = Display(as_json)
+    try:
+        if evidence is not None:
+            check_writable(evidence)
+        found = _compared(names, genesis, credentials, opens, display)
+        if evidence is not None and found.differs:
+            write_output(evidence, (json.dumps(found.document(), indent=2) + "\n").encode())
+    except (OperationalError, OSError) as error:
+        fail(as_json, words_of(error))
+    display.finish()
+    lines = [found.sentence]
+    if evidence is not None and found.differs:
+        lines.append(f"evidence written to {evidence}")
+    say(as_json, found.document(), *lines)
+    raise typer.Exit(EXIT_DAMAGED if found.differs else 0)
+
+
+def _compared(
+    names: tuple[str, str],
+    genesis: Path,
+    credentials: tuple[Path | None, Path | None],
+    opens: Sequence[str],
+    display: Display,
+) -> Difference:
+    with ExitStack() as stack:
+        sides: list[Side] = []
+        places = {
+            name: place_of(Path(name), None, genesis, opens)
+            for name in names
+            if not name.startswith("https://")
+        }
+        keys = [key for place in places.values() for key in place.keys]
+        for name in names:
+            if name not in places:
+                sides.append(HttpSide(name, _client(name, *credentials)))
+                continue
+            place = places[name]
+            if place.backup:  # the other side is often its node, which has the keys
+                place = replace(place, keys=keys)
+            store, _ = stack.enter_context(opened(place))
+            sides.append(StoredSide(name, store))
+        folder = Path(stack.enter_context(TemporaryDirectory(prefix="tallystick-")))
+        one, other = sides
+        return compare(
+            one, other, read_genesis(genesis), display, lambda: scratch_in(folder / "scratch")
+        )
+
+
+def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClient:
+    if certificate is None or token is None:
+        raise OperationalError(f"--certificate and --token are required to query the node at {url}")
+    try:
+        return NodeClient.at(url, certificate, token.read_text().strip())
+    except OSError as error:
+        raise OperationalError(f"{token}: {error.strerror}") from None
+
+
+class HttpSide:
+    """Reads blocks and receipts from a running node for a ledger comparison. Implements
+    `comparing.Side`.
+    """
+
+    def __init__(self, name: str, client: NodeClient) -> None:
+        self.name = name
+        self.store: Store | None = None
+        self._client = client
+        self._blocks: dict[int, dict[str, Any]] = {}
+        status = self._json("/v1/status")
+        self.height, self.first = int(status["height"]), int(status["first"])
+
+    def link(self, height: int) -> bytes:
+        if height == self.first - 1:  # use the first block's parent hash
+            return bytes.fromhex(self._document(self.first)["header"]["parent_link"])
+        return bytes.fromhex(self._document(height)["link"])
+
+    def block(self, height: int) -> Seen:
+        document = self._document(height)
+        shown = document["certificate"]
+        try:
+            header = from_document(Header, HEADER, document["header"])
+            result = from_document(Result, RESULT, document["result"])
+            certificate = None if shown is None else from_document(Certificate, CERTIFICATE, shown)
+            ids = tuple([bytes.fromhex(each) for each in document["body_ids"]])
+        except (Refused, ValueError, KeyError, TypeError) as error:
+            raise OperationalError(f"{self.name}: block {height} cannot be read: {error}") from None
+        return Seen(header, result, certificate, ids, None, None)
+
+    def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
+        """Return the outcomes of these transactions from the node's receipts, or None if any
+        receipt is unavailable.
+        """
+        found: list[bytes] = []
+        for raw in bodies:
+            transaction = decode(raw)
+            path = f"/v1/receipts/{transaction.account.hex()}/{transaction.id.hex()}"
+            try:
+                receipt = receipt_from_bytes(
+                    self._client.read(f"{path}?body_id={body_id(raw).hex()}")
+                )
+            except (OperationalError, Refused):
+                return None
+            found.append(OUTCOME.encode(receipt.outcome))
+        return tuple(found)
+
+    def _document(self, height: int) -> dict[str, Any]:
+        if height not in self._blocks:
+            self._blocks[height] = self._json(f"/v1/blocks/{height}")
+        return self._blocks[height]
+
+    def _json(self, path: str) -> dict[str, Any]:
+        try:
+            document = json.loads(self._client.read(path))
+        except ValueError as error:
+            raise OperationalError(
+                f"{self.name}: the response is not valid JSON: {error}"
+            ) from None
+        if not isinstance(document, dict):
+            raise OperationalError(f"{self.name}: the response is not a JSON object")
+        return document

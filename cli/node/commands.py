@@ -1,0 +1,297 @@
+"""The `tallystick node` commands run, check, status, hand-over, prepare-spare and make-keys, and
+`tallystick observer run`.
+"""
+
+import json
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.node_request import ask_node, refused, token_in
+from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.output import fail, say
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig
+
+if TYPE_CHECKING:
+    from tallystick.node.composition import Composed
+
+node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
+observer_app = typer.Typer(no_args_is_help=True)
+
+Join = Annotated[
+    bool,
+    typer.Option(
+        "--join",
+        help="If there is no ledger, start from the validators' snapshot instead of executing "
+        "every block.",
+    ),
+]
+
+
+@node_app.command("run")
+def run(config: Config, join: Join = False, as_json: Json = False) -> None:
+    """Run a validator until SIGTERM. Logs JSON lines to standard error. Exits with 70 if the node
+    halts.
+    """
+    from tallystick.node.composition import compose_node
+
+    _run(compose_node, config, join, as_json)
+
+
+@node_app.command("check")
+def check(config: Config, as_json: Json = False) -> None:
+    """Check for problems that would prevent the next start: settings, files, keys, peer
+    certificates, permissions, addresses and the ledger.
+
+    Works for validators and observers, running or stopped, and changes nothing. Exits with 1 if
+    there is any problem, even one that affects only a peer.
+    """
+    from tallystick.cli.node.config_check import look
+    from tallystick.node.runtime.telemetry import configure_logging
+
+    settings = settings_of(config, as_json)
+    configure_logging(settings.name, "error")
+    found = look(settings)
+    document = {
+        "stops_the_start": found.stops,
+        "costs_a_link": found.links,
+        "expires": found.expires,
+        "silent_issuers": found.issuers,
+        "running": found.is_running,
+    }
+    lines = [f"error: {sentence}" for sentence in found.stops]
+    lines += [f"cannot connect to this peer: {sentence}" for sentence in found.links]
+    if not lines:
+        rest = "; the node is running, so its ledger and addresses were not checked"
+        lines = [f"{settings.name}: no problems found{rest if found.is_running else ''}"]
+    lines += [f"warning: {sentence}" for sentence in found.expires]
+    lines += [f"identity provider unavailable: {sentence}" for sentence in found.issuers]
+    say(as_json, document, *lines)
+    raise typer.Exit(1 if found.stops or found.links else 0)
+
+
+@node_app.command("prepare-spare")
+def prepare_spare(
+    config: Config,
+    spare: Annotated[
+        int,
+        typer.Option(
+            "--spare", help="The spare id, approved in the genesis document or by a later change."
+        ),
+    ],
+    folder: Annotated[Path, typer.Option("--folder", help="New directory next to the old node's.")],
+    peer_port: Annotated[int, typer.Option(help="Peer port (0: same as the old node).")] = 0,
+    api_port: Annotated[int, typer.Option(help="API port (0: same as the old node).")] = 0,
+    as_json: Json = False,
+) -> None:
+    """Create keys and a directory for a node that will replace this validator. Prints the
+    activation command and the settings for the other nodes.
+    """
+    from tallystick.cli.bootstrap.spare_node import prepare_spare as prepare
+
+    settings = settings_of(config, as_json, files=False)  # its disk and keys may be lost
+    try:
+        made = prepare(settings, spare, folder, peer_port, api_port)
+    except (OSError, OperationalError) as error:
+        fail(as_json, str(error))
+    document = {
+        "folder": str(made.folder),
+        "vote_key": made.keys.vote_key.hex(),
+        "tls_key_hash": made.keys.tls_key_hash.hex(),
+        "checkpoint_key": made.keys.checkpoint_text,
+        "peer": made.peer,
+        "missing": list(made.missing),
+    }
+    sentences = (
+        f"{made.folder} is ready. Once every other node has added the table below and the new node has caught up, run:\n"
+        f"  tallystick members activate-spare --as {settings.name} --member {settings.id} --spare {spare} "
+        f"--vote-key {made.keys.vote_key.hex()} --tls-key-hash {made.keys.tls_key_hash.hex()} "
+        f"--checkpoint-key {made.keys.checkpoint_text}\n"
+        "After activation, update tls_key_hash in the clients' network.json.\n"
+        f"Every other node must add this table, adjusting the certificate path:\n{made.peer}"
+    )
+    lacks = [
+        f"Before starting it, restore this from another node or a backup: {each}"
+        for each in made.missing
+    ]
+    say(as_json, document, sentences, *lacks)
+
+
+@node_app.command("make-keys")
+def make_keys(
+    folder: Annotated[
+        Path,
+        typer.Option("--folder", help="The new node's directory, which must not contain keys yet."),
+    ],
+    name: Annotated[str, typer.Option("--name", help="The validator's name.")],
+    as_json: Json = False,
+) -> None:
+    """Generate the keys for a bank's first validator. Prints what the governor and the other banks
+    need in order to admit it.
+    """
+    from tallystick.cli.bootstrap.validator_keys import make_member_keys
+    from tallystick.node.storage.key_sources import make_key_file
+
+    try:
+        made = make_member_keys(folder, name)
+        make_key_file(folder / "keys" / "storage.key")
+    except (OperationalError, OSError) as error:
+        fail(as_json, f"{folder}: {error}")
+    document = {
+        "folder": str(folder),
+        "tls_key_hash": made.tls_key_hash.hex(),
+        "joining": made.text,
+    }
+    sentences = (
+        f"{folder / 'keys'} is ready. To admit the validator, the governor fills in its id and participant number and runs:\n"
+        f"  tallystick members change --joining ID:{name}:PARTICIPANT:{made.text}\n"
+        f"Before that, every other node must add it as a peer with tls_key_hash {made.tls_key_hash.hex()}"
+    )
+    say(as_json, document, sentences)
+
+
+@observer_app.callback()
+def _observers() -> None:
+    """Run an observer: a read-only node that verifies every block."""
+
+
+@observer_app.command("run")
+def run_observer(config: Config, join: Join = False, as_json: Json = False) -> None:
+    """Run an observer until SIGTERM. Exits with 70 if it halts or detects a divergence."""
+    from tallystick.node.composition import compose_observer
+
+    _run(compose_observer, config, join, as_json)
+
+
+def _run(
+    compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
+) -> None:
+    from tallystick.node.runtime.telemetry import LOG, configure_logging
+    from tallystick.server.process.log_writer import LogOutput, let_go_of_output
+    from tallystick.server.process.supervisor import run_process
+
+    settings = settings_of(path, as_json)
+    configure_logging(settings.name, settings.log_level)
+    if join:
+        from tallystick.cli.node.join import join_first
+
+        join_first(settings, as_json)
+
+    async def build() -> "Composed":
+        return compose(settings)
+
+    address = f"https://{bracketed(settings.api_host)}:{settings.api_port}"
+    output = LogOutput(partial(os.write, 1))  # an unread stdout must not block the node
+
+    def ready() -> None:
+        document = {"node": settings.name, "api": address}
+        sentence = f"{settings.name} runs; clients at {address}"
+        output.write((json.dumps(document) if as_json else sentence) + "\n")
+
+    try:
+        code = run_process(build, ready)
+    except OperationalError as error:
+        LOG.finish()
+        fail(as_json, str(error))
+    except PermissionError as error:
+        LOG.finish()
+        fail(as_json, f"{error.filename}: {error.strerror}")
+    output.finish()
+    LOG.finish()
+    let_go_of_output()
+    raise typer.Exit(code)
+
+
+def bracketed(host: str) -> str:
+    """Format a host for use in a URL, with brackets around an IPv6 address."""
+    return f"[{host}]" if ":" in host else host
+
+
+@node_app.command("status")
+def status(
+    config: Config,
+    token: Annotated[
+        Path | None,
+        typer.Option(help="File with an access token, to also show the height and view."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Show whether the running node is ready and, if not, why. Exits with 1 if it is not ready."""
+    # the caller may not be able to read the keys
+    settings = settings_of(config, as_json, files=False)
+    bearer = None if token is None else token_in(token, as_json)
+    try:
+        readiness = ask_node(settings, "/readyz", None)
+        full = None if bearer is None else ask_node(settings, "/v1/status", bearer)
+    except (OSError, ValueError) as error:
+        address = f"{settings.api_host}:{settings.api_port}"
+        fail(
+            as_json,
+            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
+            "halted, `tallystick why-stalled` shows why",
+        )
+    if full is not None and "height" not in full:
+        refused(settings, full, as_json)
+    document = {"node": settings.name, **readiness, "status": full}
+    missing = readiness.get("missing")
+    lines = [f"{settings.name}: {'ready' if readiness.get('ready') else 'not ready'}"]
+    lines += [f"  {sentence}" for sentence in (missing if isinstance(missing, list) else ())]
+    if full is not None:
+        lines += [
+            f"  {name:14} {full.get(name)}" for name in ("height", "view", "leader", "state_root")
+        ]
+    say(as_json, document, *lines)
+    raise typer.Exit(0 if readiness.get("ready") else 1)
+
+
+@node_app.command("hand-over")
+def hand_over(
+    config: Config,
+    token: Annotated[Path, typer.Option(help="File with a token that has the operate scope.")],
+    to: Annotated[
+        int | None, typer.Option(help="Id of the validator that should become leader.")
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Transfer leadership to another validator before maintenance. Exits with 0 if this node is not
+    the leader afterwards, or 1 if it still is or does not respond.
+    """
+    # the caller may not be able to read the keys
+    settings = settings_of(config, as_json, files=False)
+    path = "/v1/operations/hand-over" + ("" if to is None else f"?to={to}")
+    bearer = token_in(token, as_json)
+    try:
+        found = ask_node(settings, path, bearer, "POST")
+        leader = None
+        if found.get("code") == "NOT_LEADER":
+            leader = ask_node(settings, "/v1/status", bearer).get("leader")
+    except (OSError, ValueError) as error:
+        address = f"{settings.api_host}:{settings.api_port}"
+        fail(
+            as_json,
+            f"no response from {settings.name} at {address}: {error}. Is it running? If it "
+            "halted, `tallystick why-stalled` shows why",
+        )
+    if found.get("code") == "NOT_LEADER":
+        document = {"handed_over": False, "leader": leader}
+        who = "another validator" if leader is None else f"validator {leader}"
+        say(as_json, document, f"{settings.name} is not the leader ({who} is); nothing to do")
+        return
+    if "handed_over" not in found:
+        refused(settings, found, as_json)
+    if not found["handed_over"]:
+        fail(
+            as_json,
+            f"no other validator took over in time; validator {found['leader']} is the leader",
+        )
+    leader, view = found["leader"], found["view"]
+    say(
+        as_json,
+        found,
+        f"{settings.name} handed over: validator {leader} is the leader in view {view}",
+    )

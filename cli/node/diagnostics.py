@@ -1,0 +1,138 @@
+"""The `tallystick why-stalled` and `tallystick evidence list` commands. If the node does not
+respond, they show its last halt diagnosis.
+"""
+
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated, Any, NoReturn
+
+import typer
+
+from tallystick.cli.node_request import ask_node, refused, token_in
+from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.output import fail, say, words_of
+from tallystick.common.atomic_files import write_output
+from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
+from tallystick.network.wire.errors import Refused
+from tallystick.node.config import NodeConfig
+
+DIAGNOSIS_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum size of a diagnosis file that is read. A real one contains only a few hundred steps."""
+
+
+def why_stalled(
+    config: Config,
+    token: Annotated[Path, typer.Option(help="File with a token that has the read:all scope.")],
+    as_json: Json = False,
+) -> None:
+    """Show which validators the node is waiting for, since when, and what would unblock it. Exits
+    with 1 if the node is stalled, halted or not responding.
+    """
+    settings = settings_of(config, as_json)
+    bearer = token_in(token, as_json)
+    try:
+        found = ask_node(settings, "/v1/why-stalled", bearer)
+    except (OSError, ValueError) as error:
+        _fail_without_answer(settings, as_json, error)
+    if "stalled" not in found:
+        refused(settings, found, as_json)
+    say(as_json, found, *_lines(settings.name, found))
+    raise typer.Exit(1 if found["stalled"] else 0)
+
+
+def list_evidence(
+    config: Config,
+    token: Annotated[Path, typer.Option(help="File with a token that has the read:all scope.")],
+    out: Annotated[
+        Path | None, typer.Option(help="Write each piece of evidence to a file in this directory.")
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """List the validators against which this node has evidence of misbehaviour. Verify it with
+    `tallystick evidence verify`.
+
+    Exit codes: 0 the node responded, with or without evidence; 1 no response, or an invalid one.
+    """
+    settings = settings_of(config, as_json)
+    bearer = token_in(token, as_json)
+    documents = _all_evidence(settings, bearer, as_json)
+    try:
+        files = [evidence_from_document(document) for document in documents]
+    except Refused as refusal:
+        fail(as_json, f"{settings.name} returned invalid evidence: {refusal.detail}")
+    if out is not None:
+        try:
+            out.mkdir(parents=True, exist_ok=True)
+            for number, file in enumerate(files):
+                write_output(out / f"evidence-{number}.json", evidence_to_bytes(file))
+        except OSError as error:
+            fail(as_json, words_of(error))
+    lines = [file.evidence.sentence for file in files] or [f"{settings.name} holds no evidence"]
+    say(as_json, {"evidence": documents, "total": len(documents)}, *lines)
+
+
+def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
+    """Fetch all pages of evidence from the node."""
+    documents: list[object] = []
+    while True:
+        try:
+            found = ask_node(settings, f"/v1/evidence?from={len(documents)}", bearer)
+        except (OSError, ValueError) as error:
+            _fail_without_answer(settings, as_json, error)
+        more, total = found.get("evidence"), found.get("total")
+        if not isinstance(more, list) or not isinstance(total, int):
+            refused(settings, found, as_json)
+        documents += more
+        if not more or len(documents) >= total:
+            return documents
+
+
+def _lines(name: str, found: dict[str, Any]) -> list[str]:
+    lines = [f"{name}: {found['sentence']}"]
+    if found["stalled"]:
+        lines += [f"  waiting for: {_named(member)}" for member in found["awaited"]]
+        lines.append(f"  unblocked by {found['unblocks']}")
+    lines += [f"  not connected: {_named(member)}" for member in found["peers_down"]]
+    if found["alarm"]:
+        lines.append(f"  alarm: {found['alarm']}")
+    return lines
+
+
+def _named(member: dict[str, Any]) -> str:
+    """Format a validator's name, id and connection state."""
+    who = f"{member['name']} ({member['id']})"
+    if member["up"] is None:
+        return f"{who}, which is this node"
+    if member["down_since_ms"] is not None:
+        since = datetime.fromtimestamp(member["down_since_ms"] / 1_000, UTC)
+        return f"{who}, down since {since:%Y-%m-%d %H:%M:%S}Z"
+    return f"{who}, connected"
+
+
+def _fail_without_answer(settings: NodeConfig, as_json: bool, error: Exception) -> NoReturn:
+    """Exit with an error because the node does not respond, including its last halt diagnosis if
+    there is one.
+    """
+    address = f"{settings.api_host}:{settings.api_port}"
+    sentences = [f"no response from {settings.name} at {address}: {error}"]
+    last = _last_diagnosis(settings.data / "diagnosis")
+    if last is None:
+        sentences.append("there is no halt diagnosis: start the node, or check its last log output")
+    else:
+        path, sentence = last
+        sentences.append(f"it last halted with: {sentence}")
+        sentences.append(f"read {path} before restarting the node")
+    fail(as_json, *sentences)
+
+
+def _last_diagnosis(folder: Path) -> tuple[Path, str] | None:
+    """Return the newest diagnosis file and its message, or None if there is none."""
+    try:
+        newest = max(folder.glob("halt-*.json"), key=lambda path: path.stat().st_mtime_ns)
+        if newest.stat().st_size > DIAGNOSIS_BYTES_MAX:
+            return newest, "(the file is too large to be a diagnosis)"
+        document = json.loads(newest.read_text(encoding="utf-8"))
+        return newest, str(document["sentence"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return None

@@ -1,0 +1,89 @@
+"""Helpers for commands that send a request to the running node described by a node.toml."""
+
+import asyncio
+import json
+import ssl
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NoReturn
+
+from tallystick.cli.output import fail
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig
+
+STATUS_SECONDS_MAX = 5.0
+
+
+def token_in(path: Path, as_json: bool) -> str:
+    """Read a token from a file. If the file is TOML, use its client credentials to obtain a token
+    from the identity provider. Exit with an error on failure.
+    """
+    if path.suffix == ".toml":
+        return _token_of_app(path, as_json)
+    try:
+        return path.read_text("utf-8").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        why = getattr(error, "strerror", None) or "not a text file"
+        fail(as_json, f"cannot read token file {path}: {why}")
+
+
+def _token_of_app(path: Path, as_json: bool) -> str:
+    from tallystick.wallet.errors import BadFile
+    from tallystick.wallet.transport.app_token import AppToken
+
+    try:
+        return asyncio.run(AppToken.load(path).current())
+    except (BadFile, OperationalError) as error:
+        fail(as_json, str(error))
+
+
+def refused(settings: NodeConfig, found: Mapping[str, object], as_json: bool) -> NoReturn:
+    """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
+    sentences = [f"{settings.name} refused: {found.get('code')}: {found.get('detail')}"]
+    if found.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
+        sentences.append(
+            "pass a token with the required scope to --token. Your bank's identity provider "
+            "issues tokens; in a network created by `tallystick network init`, see tokens/ or "
+            "run `tallystick network token`"
+        )
+    fail(as_json, *sentences)
+
+
+def pinned(certificate: Path) -> ssl.SSLContext:
+    """Return a TLS context that trusts only this certificate. As between nodes, its validity dates
+    are not checked.
+    """
+    from tallystick.network.transport.tls import NO_CHECK_TIME
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
+    context.load_verify_locations(certificate)
+    return context
+
+
+def ask_node(
+    settings: NodeConfig, path: str, token: str | None, method: str = "GET"
+) -> dict[str, object]:
+    """Send a request to the configured node, trusting only its own certificate, and return the JSON
+    response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
+    object.
+    """
+    import http.client  # loads about twenty modules that `--help` does not need
+
+    context = pinned(settings.tls_certificate)
+    connection = http.client.HTTPSConnection(
+        settings.api_host, settings.api_port, timeout=STATUS_SECONDS_MAX, context=context
+    )
+    headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+    try:
+        connection.request(method, path, headers=headers)
+        document = json.loads(connection.getresponse().read())
+    except http.client.HTTPException as error:
+        raise ConnectionError(str(error)) from error
+    finally:
+        connection.close()
+    if not isinstance(document, dict):
+        raise ValueError("the response is not a JSON object")
+    return document

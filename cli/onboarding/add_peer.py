@@ -1,0 +1,52 @@
+"""Adds a peer to a node's configuration without changing the rest of the file."""
+
+import tomllib
+from pathlib import Path
+
+from tallystick.cli.onboarding.node_descriptors import Card
+from tallystick.cli.onboarding.node_setup import peer_table, write_certificate
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig, text_of
+
+
+def add_peer(settings: NodeConfig, card: Card) -> bool:
+    """Save the peer's certificate and append its `[[peers]]` table to node.toml. Return False if
+    the peer is already listed with the same key and address. On `OperationalError` or `OSError`,
+    node.toml is unchanged.
+    """
+    if card.id == settings.id:
+        raise OperationalError(
+            f"id {card.id} belongs to {settings.name} itself and cannot be added as a peer"
+        )
+    for peer in settings.peers:
+        if peer.id != card.id:
+            continue
+        same = peer.tls_key_hash.removeprefix("0x").lower() == card.key_hash
+        if same and (peer.host, peer.port) == (card.host, card.port):
+            return False
+        raise OperationalError(
+            f"{settings.source} already has peer {card.id} ({peer.name}) with a different "
+            f"{'address' if same else 'key'}; if the new one is correct, edit that table "
+            "manually"
+        )
+    path = Path(settings.source)
+    before = text_of(path.read_bytes())
+    certificate = write_certificate(card, path.parent)
+    after = before.rstrip("\n") + "\n" + peer_table(card, certificate)
+    _check_added(before, after, path)
+    write_output(path, after.encode())
+    return True
+
+
+def _check_added(before: str, after: str, path: Path) -> None:
+    """Raise `OperationalError` unless the new TOML equals the old one plus one peer."""
+    try:
+        old, new = tomllib.loads(before), tomllib.loads(after)
+    except tomllib.TOMLDecodeError:
+        old, new = {}, {"peers": []}
+    peers = old.pop("peers", [])
+    if new.pop("peers")[:-1] != peers or new != old or not old:
+        raise OperationalError(
+            f"cannot append a peer to {path}; list its peers as [[peers]] tables"
+        )

@@ -1,0 +1,193 @@
+"""The `tallystick node invite`, `prepare` and `add-peer` commands."""
+
+from pathlib import Path
+from shlex import quote
+from typing import Annotated
+
+import msgspec
+import typer
+
+from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.output import fail, say, words_of
+from tallystick.common.atomic_files import write_output
+from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis, genesis_hash
+
+NOWHERE = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
+
+
+def invite(
+    config: Config,
+    out: Annotated[Path, typer.Option("--out", help="Invitation file to write.")],
+    host: Annotated[
+        str,
+        typer.Option(help="Address at which the new node can reach this one (default: peer_host)."),
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Write an invitation for a new node, with the genesis document, the identity provider's public
+    keys and all peers. It contains no secrets.
+    """
+    from tallystick.cli.onboarding.node_descriptors import NO_KEYS, Card, Invitation, check_card
+    from tallystick.server.auth.jwks import load_jwks
+
+    settings = settings_of(config, as_json)
+    host = host or settings.peer_host
+    if settings.role == "member" and host in NOWHERE:
+        fail(as_json, f"{settings.name} listens on {host}; use --host to give the address at which other " "nodes can reach it")  # fmt: skip
+    places = [
+        (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
+        *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
+    ]
+    try:
+        cards = []
+        for id_, name, certificate, place, port in places:
+            is_member = id_ < OBSERVER_ID_MIN
+            card = Card(
+                id=id_,
+                name=name,
+                certificate=_certificate_in(certificate),
+                host=place if is_member else "",
+                port=port if is_member else 0,
+            )
+            check_card(card, f"{settings.source}: {name}")
+            cards.append(card)
+        keys = NO_KEYS if settings.jwks is None else msgspec.Raw(settings.jwks.read_bytes())
+        if settings.jwks is not None:
+            load_jwks(bytes(keys))  # rejects private keys
+        genesis = msgspec.Raw(settings.genesis.read_bytes())
+        made = Invitation(genesis=genesis, peers=tuple(cards), jwks=keys)
+        made.founded()
+        write_output(out, msgspec.json.format(msgspec.json.encode(made)) + b"\n")
+    except (OSError, ValueError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    words = made.fingerprint
+    document = {"file": str(out), "peers": len(cards), "fingerprint": words}
+    said = f"Send {out} to the new bank. It lists {len(cards)} nodes"
+    say(
+        as_json,
+        document,
+        said,
+        f"Read this fingerprint to them by phone; their `prepare` must print the same: {words}",
+    )
+
+
+def prepare(
+    invitation: Annotated[Path, typer.Argument(help="The file written by `tallystick node invite`.")],
+    id_: Annotated[int, typer.Option("--id", min=0, max=65_535, help="The node's id, agreed with the governor. Observer ids start at 1000.")],
+    name: Annotated[str, typer.Option(help="Display name of the node.")],
+    host: Annotated[str, typer.Option(help="Address at which other banks' nodes can reach this one. Not needed for an observer.")] = "",
+    participant: Annotated[str, typer.Option(help="Name or number of the node's bank in the genesis document (default: the node's name).")] = "",
+    peer_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for other nodes.")] = 7600,
+    api_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for API clients.")] = 7601,
+    folder: Annotated[Path | None, typer.Option(help="Put all files here instead of in /etc/tallystick/NAME and /var/lib/tallystick/NAME.")] = None,
+    as_json: Json = False,
+) -> None:  # fmt: skip
+    """Create a new node's keys and configuration from an invitation, and the node descriptor for
+    the other banks and the governor.
+    """
+    from tallystick.cli.onboarding.node_descriptors import check_place, fingerprint, read_invitation
+    from tallystick.cli.onboarding.node_setup import CONFIGURATION, DATA, Wanted
+    from tallystick.cli.onboarding.node_setup import prepare as make
+
+    is_member = id_ < OBSERVER_ID_MIN
+    if is_member and not host:
+        fail(
+            as_json,
+            "a validator requires --host: the address at which other banks' nodes can reach it",
+        )
+    if folder is None and "/" in name:
+        fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
+    try:
+        check_place(host, peer_port if host else 0, "--host")
+        read = read_invitation(invitation)
+        wanted = Wanted(
+            id=id_,
+            name=name,
+            participant=_participant(read.founded(), participant or name) if is_member else 0,
+            host=host if is_member else "",
+            peer_port=peer_port,
+            api_port=api_port,
+            configuration=folder.resolve() if folder else CONFIGURATION / name,
+            data=folder.resolve() / "node" if folder else DATA / name,
+        )
+        made = make(read, wanted)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    hash_, words = genesis_hash(made.genesis).hex(), fingerprint(made.card)
+    document = {
+        "config": str(made.config),
+        "card": str(made.card_file),
+        "fingerprint": words,
+        "genesis_hash": hash_,
+        "invitation": read.fingerprint,
+        "joining": made.card.joining,
+    }
+    group = "node" if is_member else "observer"
+    lines = [
+        f"{made.config} is ready.",
+        (
+            f"Send {made.card_file} to every other bank, and read this fingerprint to them by "
+            f"phone: {words}"
+        ),
+        (
+            "Ask the inviting bank to read out the invitation's fingerprint. It must be: "
+            f"{read.fingerprint}"
+        ),
+        f"Then: tallystick {group} install --config {quote(str(made.config))}",
+    ]
+    say(as_json, document, *lines)
+
+
+def add_peer(
+    card: Annotated[
+        Path, typer.Argument(help="The node descriptor (card.json) sent by the other bank.")
+    ],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
+    from tallystick.cli.onboarding.add_peer import add_peer as add
+    from tallystick.cli.onboarding.node_descriptors import fingerprint, read_card
+
+    settings = settings_of(config, as_json)
+    try:
+        read = read_card(card)
+        is_new = add(settings, read)
+    except (OSError, ValueError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    words = fingerprint(read)
+    said = (
+        f"Added {read.name} ({read.id}) as a peer of {settings.name}. Ask that bank to read "
+        f"out its fingerprint. It must be: {words}"
+        if is_new
+        else f"{read.name} ({read.id}) is already a peer of {settings.name}"
+    )
+    document = {"peer": read.id, "added": is_new, "fingerprint": words}
+    say(
+        as_json,
+        document,
+        said,
+        "To apply the change: systemctl reload, or kill -HUP with the node's PID",
+    )
+
+
+def _certificate_in(path: Path) -> str:
+    """Return only the certificates in a PEM file, which may also contain the private key."""
+    from tallystick.network.transport.tls import certificates_alone
+    from tallystick.node.config import text_of
+
+    try:
+        return certificates_alone(text_of(path.read_bytes()).encode()).decode()
+    except ValueError:
+        raise OperationalError(f"{path} does not contain a PEM certificate") from None
+
+
+def _participant(genesis: Genesis, wanted: str) -> int:
+    """Return the id of the participant with this name or number in the genesis document."""
+    found = [int(each.id) for each in genesis.participants if wanted in (each.name, str(each.id))]
+    if not found:
+        names = ", ".join(each.name for each in genesis.participants[:20])
+        raise OperationalError(f"genesis lists no participant {wanted!r}; use --participant with one of: {names}")  # fmt: skip
+    return found[0]

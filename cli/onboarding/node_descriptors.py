@@ -1,0 +1,164 @@
+"""The two files that banks exchange when a node joins: the invitation for the new node, and its
+node descriptor (`Card`) for all others.
+
+Both are JSON and contain no secrets, but an attacker who modifies them in transit could substitute
+their own node. Operators therefore compare fingerprints over a separate channel. All content is
+validated before use.
+"""
+
+import ipaddress
+import json
+import re
+from hashlib import sha256
+from pathlib import Path
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+
+from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
+from tallystick.network.wire.text_checks import is_name
+from tallystick.node.config import PEERS_MAX, text_of
+
+CARD_BYTES_MAX: Final = 64 * 1024
+"""Maximum size of a node descriptor. A generated certificate takes about 600 bytes."""
+INVITATION_BYTES_MAX: Final = bounds.GENESIS_FILE_BYTES_MAX + PEERS_MAX * CARD_BYTES_MAX // 16
+
+NO_KEYS: Final = msgspec.Raw(b"null")
+"""The `jwks` value of a node that accepts no tokens."""
+
+_Kind = TypeVar("_Kind")
+_HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
+
+
+class Card(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A node descriptor: the id, name, certificate and address that other nodes need."""
+
+    id: Annotated[int, msgspec.Meta(ge=0, lt=2**16)]
+    name: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+    certificate: Annotated[str, msgspec.Meta(max_length=CARD_BYTES_MAX // 2)]
+    """The PEM certificate, whose key other nodes pin."""
+    host: Annotated[str, msgspec.Meta(max_length=254)] = ""
+    """Empty for an observer, which accepts no peer connections."""
+    port: Annotated[int, msgspec.Meta(ge=0, lt=2**16)] = 0
+    joining: Annotated[str, msgspec.Meta(max_length=2048)] = ""
+    """For a new validator, the value that the governor passes to `members change --joining`."""
+
+    @property
+    def key_hash(self) -> str:
+        """The hash of the node's TLS key, in hex."""
+        return spki_hash(self.certificate.encode()).hex()
+
+    @property
+    def role(self) -> str:
+        return "observer" if self.id >= OBSERVER_ID_MIN else "member"
+
+
+class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The information about a network that a new node needs in order to join."""
+
+    genesis: msgspec.Raw
+    peers: Annotated[tuple[Card, ...], msgspec.Meta(max_length=PEERS_MAX)]
+    jwks: msgspec.Raw = NO_KEYS
+    """The identity provider's public keys."""
+
+    @property
+    def fingerprint(self) -> str:
+        """The fingerprint that the inviting bank reads out to the new bank. It covers every field,
+        because substituted token keys would also give an attacker access.
+        """
+        said = json.loads(msgspec.json.encode(self))
+        text = json.dumps(said, sort_keys=True, separators=(",", ":"))
+        return _spoken(sha256(text.encode()).hexdigest())
+
+    def founded(self) -> Genesis:
+        """Parse, validate and return the invitation's genesis document."""
+        try:
+            genesis = genesis_from_json(bytes(self.genesis))
+        except Refused as refused:
+            raise OperationalError(
+                f"the invitation's genesis document cannot be read: {refused}"
+            ) from None
+        if faults := validate_genesis(genesis):
+            raise OperationalError(
+                f"the invitation's genesis document is invalid: {'; '.join(faults)}"
+            )
+        return genesis
+
+
+def read_card(path: Path) -> Card:
+    """Read a node descriptor from a file. Raise `OperationalError` if it is invalid."""
+    card = _read(path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`")  # fmt: skip
+    check_card(card, str(path))
+    return card
+
+
+def read_invitation(path: Path) -> Invitation:
+    """Read an invitation from a file. Raise `OperationalError` if it is invalid."""
+    found = _read(path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`")  # fmt: skip
+    for card in found.peers:
+        check_card(card, f"{path}: peer {card.id}")
+    return found
+
+
+def check_card(card: Card, where: str) -> None:
+    """Raise `OperationalError` if a node descriptor has a value that is not valid in a
+    configuration.
+    """
+    if not is_name(card.name):
+        raise OperationalError(f"{where}: the name contains non-printable characters, or a leading or trailing space")  # fmt: skip
+    check_place(card.host, card.port, where)
+    if (card.role == "member") != bool(card.host):
+        raise OperationalError(
+            f"{where}: a validator must have an address, and an observer must not"
+        )
+    try:
+        _ = card.key_hash
+    except ValueError:
+        raise OperationalError(f"{where}: the certificate cannot be read") from None
+
+
+def check_place(host: str, port: int, where: str) -> None:
+    """Raise `OperationalError` unless host and port are both valid or both empty."""
+    if bool(host) != bool(port) or (host and not (is_address(host) or _HOST.fullmatch(host))):
+        raise OperationalError(
+            f"{where}: host {host!r} and port {port} are not a valid node address"
+        )
+
+
+def is_address(host: str) -> bool:
+    """Return whether `host` is an IP address."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def fingerprint(card: Card) -> str:
+    """Return the fingerprint that operators compare by phone: the first half of the TLS key hash,
+    in groups of four digits.
+    """
+    return _spoken(card.key_hash)
+
+
+def _spoken(hash_: str) -> str:
+    half = hash_[:32]
+    return " ".join(half[at : at + 4] for at in range(0, len(half), 4))
+
+
+def _read(path: Path, kind: type[_Kind], bytes_max: int, what: str) -> _Kind:
+    try:
+        with path.open("rb") as file:
+            data = file.read(bytes_max + 1)
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    if len(data) > bytes_max:
+        raise OperationalError(f"{path} exceeds {bytes_max} bytes, so it is not {what}")
+    try:
+        return msgspec.json.decode(text_of(data).encode(), type=kind)
+    except (msgspec.DecodeError, ValueError) as error:
+        raise OperationalError(f"{path} is not {what}: {error}") from None

@@ -1,0 +1,24 @@
+"""The `--config` and `--json` options shared by the operator commands."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.output import fail
+from tallystick.node.config import ConfigError, NodeConfig, load_config
+
+Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
+
+
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+def settings_of(path: Path, as_json: bool, *, files: bool = True) -> NodeConfig:
+    """Load a node's configuration, or exit listing all its errors. If `files` is False, the files
+    that it refers to need not exist.
+    """
+    try:
+        return load_config(path, files=files)
+    except ConfigError as error:
+        fail(as_json, *(f"{path}: {fault}" for fault in error.errors))

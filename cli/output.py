@@ -1,0 +1,46 @@
+"""Prints the results and errors of the operator commands, as text or as JSON."""
+
+import json
+from collections.abc import Mapping
+from typing import NoReturn
+
+import typer
+
+from tallystick.common.terminal_output import patient_output
+
+EXIT_FAILED = 1
+
+
+def say(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
+    """Print `document` as JSON if `as_json` is set, otherwise print `lines`."""
+    show(json.dumps(document, indent=2) if as_json else "\n".join(lines))
+
+
+def show(text: str) -> None:
+    """Print `text`, and exit with 1 if that fails. A pipe closed early, for example by `head`, is
+    not a failure.
+    """
+    with patient_output() as printed:
+        typer.echo(text)
+        printed.flush()
+        if printed.lost is not None and not printed.reader_left:
+            fail(False, f"standard output: {getattr(printed.lost, 'strerror', printed.lost)}")
+
+
+def words_of(error: Exception) -> str:
+    """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
+    number.
+    """
+    if isinstance(error, OSError) and error.strerror and error.filename:
+        return f"{error.filename}: {error.strerror}"
+    return str(error)
+
+
+def fail(as_json: bool, *sentences: str) -> NoReturn:
+    """Print error messages to standard error and exit with 1."""
+    if as_json:
+        typer.echo(json.dumps({"errors": list(sentences)}), err=True)
+    else:
+        for sentence in sentences:
+            typer.echo(f"error: {sentence}", err=True)
+    raise typer.Exit(EXIT_FAILED)

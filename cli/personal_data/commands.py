@@ -1,0 +1,340 @@
+"""The `tallystick people` commands, with which a data protection officer handles data subject
+requests.
+"""
+
+import json
+import re
+import shlex
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.books import Config, Json, books_need
+from tallystick.cli.books_session import CommandError, erased_ids, run_with_books
+from tallystick.cli.output import say
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from tallystick.services.books.config import BooksConfig
+    from tallystick.services.books.read_snapshot import Books
+    from tallystick.services.personal_data.vault import PersonId
+
+people_app = typer.Typer(
+    no_args_is_help=True,
+    help="Show, export and erase the personal data stored about a person.",
+)
+
+Person = Annotated[
+    str,
+    typer.Argument(
+        help="A name, an IBAN, a ledger account, an account number (BIC/number), or user:SUBJECT."
+    ),
+]
+
+
+@people_app.callback()
+def _installed() -> None:
+    try:
+        import sqlalchemy  # noqa: F401
+    except ModuleNotFoundError:
+        typer.echo(books_need(), err=True)
+        raise typer.Exit(1) from None
+
+
+@people_app.command("show")
+def show(person: Person, config: Config, as_json: Json = False) -> None:
+    """Show all data stored about a person, and when it may be erased."""
+    from tallystick.cli.personal_data.report import document_of, lines_of
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.services.books.erasure import known_about
+
+    async def work(books: "Books", settings: "BooksConfig") -> None:
+        known = await known_about(books, KINDS, await _one(books, person))
+        today = datetime.now(UTC).date()
+        document = document_of(known, settings.keep_years, today)
+        say(as_json, document, *lines_of(known, settings.keep_years, today))
+
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("export")
+def export(
+    person: Person,
+    config: Config,
+    output: Annotated[Path, typer.Option("--output", "-o", help="Output file.")],
+    as_json: Json = False,
+) -> None:
+    """Export all data stored about a person, including their payments, to a file that you can give
+    them (GDPR articles 15 and 20).
+    """
+    from tallystick.cli.personal_data.report import document_of, payment_document
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.services.books.erasure import known_about, payments_of
+
+    async def work(books: "Books", settings: "BooksConfig") -> None:
+        check_writable(output, private=True)
+        known = await known_about(books, KINDS, await _one(books, person))
+        document = document_of(known, settings.keep_years, datetime.now(UTC).date())
+        for account in document["accounts"]:
+            lines = await payments_of(books, bytes.fromhex(account["account"]))
+            account["payments"] = [payment_document(line) for line in lines]
+        content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
+        write_output(output, content, private=True)
+        done: dict[str, object] = {"file": str(output), "bytes": len(content)}
+        say(
+            as_json,
+            done,
+            f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
+            "person has received it",
+        )
+
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("erase")
+def erase(
+    person: Person,
+    config: Config,
+    certificate: Annotated[
+        Path | None,
+        typer.Option(
+            "--certificate", help="Path for the erasure certificate. The file must not exist."
+        ),
+    ] = None,
+    request: Annotated[
+        str,
+        typer.Option(
+            "--request",
+            help="Your reference number for the request, recorded in the certificate. Do not include a "
+            "name.",
+        ),
+    ] = "",
+    hold: Annotated[
+        str,
+        typer.Option(
+            "--hold",
+            metavar="REASON",
+            help="Place a legal hold that prevents erasure, instead of erasing.",
+        ),
+    ] = "",
+    free_hold: Annotated[
+        bool, typer.Option("--free-hold", help="Lift the legal hold without erasing anything.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    as_json: Json = False,
+) -> None:
+    """Erase a person by destroying their keys, which makes their data unreadable in the books
+    database and all its backups.
+
+    Retention obligations are checked first. The command writes a signed erasure certificate;
+    `tallystick people certify` records its hash on the ledger.
+    """
+    if bool(hold) + free_hold + (certificate is not None) != 1:
+        raise typer.BadParameter(
+            "specify exactly one of --certificate FILE, --hold REASON and --free-hold"
+        )
+
+    async def work(books: "Books", settings: "BooksConfig") -> None:
+        found = await _one(books, person)
+        if certificate is None:
+            books.keys.hold(found, hold, time.time_ns() // 1_000_000)
+            said = (
+                f"this person may not be erased: {hold}"
+                if hold
+                else "the legal hold has been lifted"
+            )
+            say(as_json, {"legal_hold": hold or None}, said)
+            return
+        await _erase(books, settings, found, certificate, request, yes, as_json)
+
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("separate")
+def separate(
+    identifiers: Annotated[
+        list[str],
+        typer.Argument(
+            help="The IBANs, accounts or account numbers that belong to the other person."
+        ),
+    ],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Detach identifiers that were attributed to a person by mistake.
+
+    The identifiers, and the records that refer to them, become a separate person.
+    """
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.services.books import person_separation
+    from tallystick.services.personal_data.identifiers import NAME, marks_typed
+
+    async def work(books: "Books", _: "BooksConfig") -> None:
+        people = {await _one(books, each) for each in identifiers}
+        ids, marks = books.keys.same(min(people))
+        unique = {mark for mark in marks if not mark.startswith(NAME)}
+        leaving = [unique.intersection(marks_typed(each)) for each in identifiers]
+        if not all(leaving):
+            raise CommandError(
+                "BAD_FIELD",
+                "specify IBANs, ledger accounts or BIC/numbers of one person; names cannot be used",
+            )
+        await person_separation.separate(books, KINDS, ids[0], set().union(*leaving))
+        sides = min(unique.difference(*leaving)), min(leaving[0])
+        kept, split = (list(books.keys.same(books.keys.person(each))[1]) for each in sides)
+        lines = f"one person: {', '.join(kept)}", f"the other: {', '.join(split)}"
+        say(as_json, {"remaining": kept, "separated": split}, *lines)
+
+    run_with_books(config, as_json, work)
+
+
+@people_app.command("repair")
+def repair(
+    config: Config,
+    certificates: Annotated[
+        list[Path] | None,
+        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
+    ] = None,
+    discard_unreadable: Annotated[
+        bool,
+        typer.Option("--discard-unreadable", help="Delete the records whose keys are missing."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Reconcile the store with the key database: complete erasures and rebuild the search index.
+
+    The services may keep running.
+    """
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.services.books import key_reconciliation
+
+    async def work(books: "Books", settings: "BooksConfig") -> None:
+        key_reconciliation.log_erasures(books.keys, erased_ids(certificates or ()))
+        done = await key_reconciliation.repair(books, KINDS, discard_unreadable=discard_unreadable)
+        if done.remaining:
+            raise CommandError("REPAIR_INCOMPLETE", *done.remaining)
+        say(
+            as_json,
+            {"records": done.records, "keys": done.keys},
+            f"The store and the key database match. Records deleted: {done.records:,}."
+            f" Keys destroyed: {done.keys:,}.",
+        )
+
+    run_with_books(config, as_json, work)
+
+
+async def _erase(
+    books: "Books",
+    settings: "BooksConfig",
+    person: "PersonId",
+    file: Path,
+    request: str,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    from tallystick.cli.personal_data.report import OUTSIDE, lines_of
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.network.wire.genesis import genesis_hash
+    from tallystick.services.books import erasure
+    from tallystick.services.personal_data.erasure_certificate import Erased, signed
+
+    check_writable(file, replace=False)
+    known = await erasure.known_about(books, KINDS, person)
+    now = datetime.now(UTC)
+    if why_not := known.obstacles(settings.keep_years, now.date()):
+        raise CommandError(
+            "MAY_NOT_ERASE", *(f"this person may not be erased: {each}" for each in why_not)
+        )
+    _check_request(request, known.somebody.marks)
+    signing = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
+    network = genesis_hash(books.genesis).hex()
+    erased = Erased(settings.name, network, request, "", settings.keep_years, 0, {})
+    signed(erased, *signing)  # check the signing key before erasing anything
+    if not yes:
+        typer.echo("\n".join(lines_of(known, settings.keep_years, now.date())), err=True)
+        typer.confirm("Permanently erase this person?", abort=True, err=True)
+    incomplete = None
+    try:
+        keys, gone = await erasure.erase(books, KINDS, known.somebody)
+    except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
+        keys, gone, incomplete = error.keys, error.records, error
+    erased_at = datetime.now(UTC).isoformat(timespec="seconds")
+    ids = [each.hex() for each in known.somebody.ids]
+    erased = replace(erased, erased_at=erased_at, keys=keys, records=gone, key_ids=ids)
+    content = signed(erased, *signing)
+    namesakes = _namesakes(books, known.somebody.marks)
+    write_output(file, content, replace=False)
+    if incomplete is not None:
+        raise CommandError("ERASURE_INCOMPLETE", str(incomplete), f"the certificate is {file}")
+    document: dict[str, object] = {
+        "certificate": str(file),
+        "records": gone,
+        "namesakes": namesakes,
+        "not_reached": list(OUTSIDE),
+    }
+    say(
+        as_json,
+        document,
+        f"erased: {sum(gone.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
+        f"the certificate is {file}; put its hash on the ledger: tallystick people certify {file}",
+        *(
+            "some records have this name but no account, and may belong to this person: "
+            f"tallystick people show {shlex.quote(each)}"
+            for each in namesakes
+        ),
+        "not covered by this erasure:",
+        *(f"  {each}" for each in OUTSIDE),
+    )
+
+
+def _check_request(request: str, marks: Sequence[str]) -> None:
+    """Raise `OperationalError` if the request reference contains the person's name or IBAN, because
+    the certificate is kept permanently.
+    """
+    from tallystick.services.personal_data.identifiers import NAME, folded
+
+    said = folded(request)
+    names = [each.removeprefix(NAME).split() for each in marks if each.startswith(NAME)]
+    ibans = [each.removeprefix("iban:").lower() for each in marks if each.startswith("iban:")]
+    named = {word for name in names for word in name if len(word) > 2 and word.isalpha()}
+    if named & set(re.findall(r"[^\W\d_]+", said)) or any(
+        each in said.replace(" ", "") for each in ibans
+    ):
+        raise OperationalError(
+            "--request contains the person's name or IBAN, and the certificate is kept "
+            "permanently; use only your reference number"
+        )
+
+
+def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
+    """Return those of the person's names that also match a person known only by name."""
+    from tallystick.services.personal_data.identifiers import NAME
+
+    return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
+
+
+async def _one(books: "Books", text: str) -> "PersonId":
+    """Return the only person whom `text` identifies, after applying directory corrections."""
+    from tallystick.cli.personal_data.report import several
+    from tallystick.cli.record_kinds import KINDS
+    from tallystick.services.books.person_separation import apply_corrections
+
+    for each in books.keys.meant(text):
+        await apply_corrections(books, KINDS, each)
+    found = books.keys.meant(text)
+    if not found:
+        raise CommandError(
+            "NOT_FOUND",
+            f"no person matches {text!r}; enter a full name, an IBAN, a ledger account or "
+            "BIC/number",
+        )
+    if len(found) > 1:
+        marks = [books.keys.same(each)[1] for each in found]
+        raise CommandError("AMBIGUOUS", several(marks, text))
+    return found[0]

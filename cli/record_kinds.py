@@ -1,0 +1,20 @@
+"""The list of all kinds of personal data records in the store. A kind missing from this list would
+be neither shown nor erased.
+"""
+
+from typing import Final
+
+from tallystick.services.books.authorship import AUTHORSHIP
+from tallystick.services.books.personal_records import KINDS as OF_THE_BOOKS
+from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
+from tallystick.services.iso.personal_records import HUB_RECORDS
+from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
+from tallystick.services.personal_data.record_kinds import Kind
+
+KINDS: Final[tuple[Kind, ...]] = (
+    *OF_THE_BOOKS,
+    PAYEE_RECORDS,
+    AUTHORSHIP,
+    PASSED_RECORDS,
+    HUB_RECORDS,
+)

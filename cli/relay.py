@@ -1,0 +1,105 @@
+"""The `tallystick relay run`, `schema` and `topics` commands, which publish payments to Kafka as
+CloudEvents.
+"""
+
+import json
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books import books_need
+from tallystick.cli.output import fail, say, show, words_of
+from tallystick.common.install_hint import pip_install
+from tallystick.network.wire.errors import OperationalError
+
+relay_app = typer.Typer(
+    no_args_is_help=True, help="Publish payments from the books database to Kafka as CloudEvents."
+)
+
+
+def relay_needs() -> str:
+    """Return installation instructions for the Kafka client library."""
+    return f"""\
+This command requires the Kafka client library. Install it with:
+    {pip_install("books", "events")}\
+"""
+
+
+Config = Annotated[Path, typer.Option("--config", help="Path to relay.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+@relay_app.callback()
+def _installed() -> None:
+    for package, needs in (("sqlalchemy", books_need), ("aiokafka", relay_needs)):
+        if find_spec(package) is None:
+            typer.echo(needs(), err=True)
+            raise typer.Exit(1)
+
+
+@relay_app.command("run")
+def run(
+    config: Config,
+    begin: Annotated[
+        int | None,
+        typer.Option(
+            "--from",
+            min=0,
+            metavar="HEIGHT",
+            help="Starting block for a new topic (default: the first). An existing topic resumes "
+            "from its stored position.",
+        ),
+    ] = None,
+    once: Annotated[
+        bool,
+        typer.Option(
+            "--once",
+            help="Exit after publishing everything that is currently in the books database.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Publish events until SIGTERM, resuming from the topic's stored position. Logs JSON lines to
+    standard error.
+    """
+    from tallystick.services.relay.config import load_config
+    from tallystick.services.relay.service import run_relay
+
+    def ready(address: str) -> None:
+        seen = f"; status at {address}/readyz" if address else ""
+        say(
+            as_json,
+            {"name": "relay", "topic": settings.topic, "address": address},
+            f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{seen}",
+        )
+
+    try:
+        settings = load_config(config)
+        code = run_relay(settings, begin, once, ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    raise typer.Exit(code)
+
+
+@relay_app.command("topics")
+def topics(config: Config) -> None:
+    """Print the commands that create the relay's topics, for clusters where the relay may not
+    create them.
+    """
+    from tallystick.services.relay.config import load_config
+    from tallystick.services.relay.topics import commands
+
+    try:
+        show("\n".join(each.strip() for each in commands(load_config(config))))
+    except (OSError, OperationalError) as error:
+        fail(False, words_of(error))
+
+
+@relay_app.command("schema")
+def schema() -> None:
+    """Print the JSON Schema of the event payload."""
+    from tallystick.services.relay.cloud_events import schema
+
+    show(json.dumps(schema(), indent=2))

@@ -1,0 +1,51 @@
+"""The `tallystick web3 run` command, which serves the books database over Ethereum JSON-RPC."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books import books_need
+from tallystick.cli.output import fail, say, words_of
+from tallystick.network.wire.errors import OperationalError
+
+web3_app = typer.Typer(
+    no_args_is_help=True,
+    help="Serve assets and payments to Ethereum wallets, explorers and libraries.",
+)
+
+
+@web3_app.callback()
+def _installed() -> None:
+    try:
+        import sqlalchemy  # noqa: F401
+    except ModuleNotFoundError:
+        typer.echo(books_need(), err=True)
+        raise typer.Exit(1) from None
+
+
+@web3_app.command("run")
+def run(
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Serve Ethereum JSON-RPC over HTTPS and WebSocket until SIGTERM. Reads the database that
+    `tallystick books run` maintains.
+    """
+    from tallystick.services.books.config import load_config
+    from tallystick.services.books.web3_process import run_door
+
+    def ready(address: str) -> None:
+        say(
+            as_json,
+            {"name": "web3", "address": address},
+            f"web3 runs at {address}TOKEN, or at {address} with the header Authorization: Bearer TOKEN",
+        )
+
+    try:
+        code = run_door(load_config(config), config, host, port, ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, words_of(error))
+    raise typer.Exit(code)

@@ -1,0 +1,230 @@
+"""The double-sign guard, which uses a vote key's signing history to decide whether it may sign a
+statement.
+
+Ethereum validators keep a similar record (EIP-3076), and CometBFT's ADR-056 lists the attacks that
+it prevents. The rules are:
+
+- For each statement kind and height, a later signature must be for a later view, or for the same
+  block in the same view.
+- Nothing is signed in a view below the highest view that this validator has joined or requested.
+- Within a view, each PREPARE must be for a child of the previously prepared block or of a committed
+  block.
+
+The engine decides whether signing is useful. `node.storage.guard_file` stores the record.
+"""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire.blocks import U64
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import invariant
+from tallystick.network.wire.ids import Height, Link, View
+
+PROPOSE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW = range(5)
+
+Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+
+class Slot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The most recent signed statement of one kind at one height."""
+
+    kind: Annotated[int, Meta(ge=0, le=4)]
+    height: U64
+    """0 for view changes and new views, which have no height."""
+    view: U64
+    link: Digest
+
+
+class GuardRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The persistent state of the double-sign guard, stored both in the database and in a file next
+    to the vote key.
+    """
+
+    sequence: U64
+    """Increases with every write. If the file next to the key has a higher number than the
+    database, the database was rolled back.
+    """
+    epoch: U64
+    floor: U64
+    """The lowest view in which signing is allowed."""
+    low: U64
+    """The lowest height at which signing is allowed. Slots below it are deleted."""
+    slots: tuple[Slot, ...]
+    prepared: Slot | None
+    """The most recent signed PREPARE."""
+
+
+GUARD_RECORD = Codec(GuardRecord, bytes_max=64 * 1024)
+
+
+class Guard:
+    """The double-sign guard, consulted before every signature. Each `may_…` method returns True if
+    the key may sign, and records the statement.
+    """
+
+    __slots__ = ("_epoch", "_floor", "_low", "_prepared", "_sequence", "_slots")
+
+    def __init__(self, epoch: int, record: bytes | None) -> None:
+        self._epoch = epoch
+        self._sequence = self._floor = self._low = 0
+        self._slots: dict[tuple[int, int], Slot] = {}
+        self._prepared: Slot | None = None
+        if record is None:
+            return
+        kept = GUARD_RECORD.decode(record)
+        invariant(
+            kept.epoch <= epoch,
+            "the double-sign guard's record is from a later epoch than the current one",
+            kept=kept.epoch,
+            now=epoch,
+        )
+        self._sequence = kept.sequence
+        if kept.epoch == epoch:
+            self._floor, self._low, self._prepared = kept.floor, kept.low, kept.prepared
+            self._slots = {(slot.kind, slot.height): slot for slot in kept.slots}
+
+    @property
+    def floor(self) -> View:
+        return View(self._floor)
+
+    @property
+    def unused(self) -> bool:
+        """True if nothing has been signed in this epoch yet."""
+        return not (self._slots or self._floor or self._low or self._prepared)
+
+    @property
+    def sequence(self) -> int:
+        return self._sequence
+
+    def last_prepared(self, view: View) -> tuple[Height, Link] | None:
+        """Return the height and hash of the last block that we voted PREPARE for in `view`, or
+        None.
+        """
+        last = self._prepared
+        return (
+            (Height(last.height), Link(last.link))
+            if last is not None and last.view == view
+            else None
+        )
+
+    def prepared_since(self, view: View) -> bool:
+        """Return True if a PREPARE was signed in this view or a later one."""
+        return self._prepared is not None and self._prepared.view >= view
+
+    def remembers(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+        """Return True if the guard's record is consistent with this statement having been signed.
+
+        That includes every statement older than the one in its slot, and every statement below the
+        height at which slots are deleted.
+        """
+        if 0 < height < self._low:
+            return True
+        held = self._slots.get((kind, height))
+        return held is not None and (view < held.view or (view == held.view and link == held.link))
+
+    @property
+    def committed(self) -> bool:
+        """True if a COMMIT was signed in this epoch."""
+        return any(kind == COMMIT for kind, _ in self._slots)
+
+    def follows(self, earlier: bytes) -> bool:
+        """Return True if this guard covers every statement in the record `earlier`.
+
+        False means that the records belong to different keys, or that this guard is the older one.
+        """
+        kept = GUARD_RECORD.decode(earlier)
+        if kept.epoch != self._epoch:
+            return kept.epoch < self._epoch
+        return (
+            kept.floor <= self._floor
+            and kept.low <= self._low
+            and all(self.remembers(*_said(slot)) for slot in kept.slots)
+        )
+
+    def may_propose(self, view: View, height: Height, link: Link) -> bool:
+        return self._vacant(PROPOSE, view, height, link)
+
+    def may_prepare(
+        self, view: View, height: Height, link: Link, parent_link: Link, committed_link: Link
+    ) -> bool:
+        """Record a PREPARE vote and return True, or return False if it is unsafe to sign.
+
+        `committed_link` is the hash of the last block for which we have a commit certificate.
+        """
+        last = self._prepared
+        goes_on = (
+            last is not None and last.view == view and (last.height, last.link) != (height, link)
+        )
+        if goes_on and last is not None and not _child(last, height, parent_link, committed_link):
+            return False
+        if not self._vacant(PREPARE, view, height, link):
+            return False
+        self._prepared = Slot(PREPARE, height, view, link)
+        return True
+
+    def may_commit(self, view: View, height: Height, link: Link) -> bool:
+        return self._vacant(COMMIT, view, height, link)
+
+    def may_change_view(self, view: View, statement: bytes) -> bool:
+        """Record a view change and return True, or return False if it is unsafe to sign.
+
+        `statement` is the digest of the certificate in the view change. All view changes for one
+        view must carry the same certificate.
+        """
+        if not self._vacant(VIEW_CHANGE, view, Height(0), statement):
+            return False
+        self._floor = max(self._floor, view)
+        return True
+
+    def may_open_view(self, view: View, statement: bytes) -> bool:
+        return self._vacant(NEW_VIEW, view, Height(0), statement)
+
+    def join(self, view: View) -> None:
+        """Record that this validator has joined `view`, which forbids signing in any earlier
+        view.
+        """
+        self._floor = max(self._floor, view)
+
+    def forget_below(self, height: Height) -> None:
+        """Forbid signing below `height` and delete the slots there.
+
+        The last final block, at `height` itself, can still be voted for again.
+        """
+        if height > self._low:
+            self._low = height
+            self._slots = {
+                key: slot for key, slot in self._slots.items() if not 0 < key[1] < height
+            }
+
+    def record(self) -> bytes:
+        """Increment the sequence number and return the encoded record to persist."""
+        self._sequence += 1
+        slots = tuple([self._slots[place] for place in sorted(self._slots)])
+        return GUARD_RECORD.encode(
+            GuardRecord(self._sequence, self._epoch, self._floor, self._low, slots, self._prepared)
+        )
+
+    def _vacant(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+        """Record the statement in its slot. Return False if it conflicts with an earlier
+        statement.
+        """
+        if view < self._floor or (height and height < self._low):
+            return False
+        held = self._slots.get((kind, height))
+        if held is not None and (view < held.view or (view == held.view and link != held.link)):
+            return False
+        self._slots[kind, height] = Slot(kind, height, view, link)
+        return True
+
+
+def _said(slot: Slot) -> tuple[int, View, Height, bytes]:
+    return slot.kind, View(slot.view), Height(slot.height), slot.link
+
+
+def _child(last: Slot, height: Height, parent_link: Link, committed_link: Link) -> bool:
+    """Return True if the block is higher than the last prepared block and is a child of that block
+    or of a committed block.
+    """
+    return height > last.height and parent_link in (last.link, committed_link)

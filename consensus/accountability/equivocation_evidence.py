@@ -1,0 +1,77 @@
+"""Builds evidence of equivocation from two conflicting statements signed by one validator.
+
+Both signatures are verified against the validator's key first, so a forged message cannot
+incriminate anyone. Signatures are verified only when two statements conflict.
+`network.proofs.equivocation` defines what counts as a conflict.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from tallystick.network.proofs.equivocation import (
+    EVIDENCE,
+    VERSION,
+    Evidence,
+    Kind,
+    Said,
+    check_evidence,
+    sorted_pair,
+)
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import Epoch, Height, NodeId, View
+
+POSITIONS_MAX = 256
+"""Maximum number of positions (signer, kind, view, height) for which the result of a conflict check
+is cached.
+"""
+
+Verify = Callable[[bytes, bytes, bytes], bool]
+
+
+@dataclass(slots=True)
+class Convictions:
+    """Detects equivocation and caches the results for one epoch. Only the PBFT engine uses it."""
+
+    chain: int
+    lane: int
+    epoch: Epoch
+    verify: Verify
+    _looked_at: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
+    """Maps each checked position to True if equivocation was proven there."""
+
+    def weigh(
+        self,
+        signer: NodeId,
+        key: bytes,
+        kind: Kind,
+        view: View,
+        height: Height,
+        pair: tuple[Said, Said],
+    ) -> bytes | None:
+        """Compare two statements by `signer` at the same position and return encoded evidence if
+        they prove equivocation.
+
+        Return None if the statements agree, a signature is invalid, or evidence for this position
+        was already produced.
+        """
+        first, second = sorted_pair(*pair)
+        position = signer, kind, view, height
+        if first.statement == second.statement or self._looked_at.get(position):
+            return None
+        full = len(self._looked_at) >= POSITIONS_MAX
+        if full and position not in self._looked_at:
+            del self._looked_at[next(iter(self._looked_at))]
+        evidence = Evidence(
+            VERSION, self.chain, self.lane, self.epoch, signer, kind, view, height, first, second
+        )
+        try:
+            check_evidence(evidence, self.chain, self.lane, key, self.verify)
+        except Refused:
+            self._looked_at[position] = False
+            return None
+        self._looked_at[position] = True
+        return EVIDENCE.encode(evidence)
+
+    def convicted(self, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
+        """Return True if there is evidence against `signer` at this position."""
+        return self._looked_at.get((signer, kind, view, height), False)

@@ -1,0 +1,78 @@
+"""Decides when the leader proposes a block: immediately under light load, and in larger, less
+frequent batches under heavy load.
+
+Even a block with a single transaction costs every node more than a millisecond. Above a few hundred
+transactions per second, such blocks would saturate the machine, so the gap between proposals grows
+with the arrival rate. A gap based on block size would never grow, because blocks would stay at one
+transaction.
+
+A full block is proposed immediately if the pipeline has capacity. Under light load, a transaction
+does not wait for the previous block to become final, which would double payment latency.
+"""
+
+from dataclasses import dataclass
+
+from tallystick.consensus.engine_api import Timing
+
+LIGHT_PER_S = 50
+"""Arrival rate up to which a proposal waits only for pipeline capacity. Four nodes on two cores
+need 10 to 20 ms for a single-transaction block, so at 100 per second, overlapping blocks would
+saturate the machine.
+"""
+
+HEAVY_PER_S = 1_500
+"""Arrival rate at and above which a partially filled block waits the full `GAP_MS_MAX`."""
+
+GAP_MS_MAX = 20
+"""Maximum gap between two proposals while transactions are pending."""
+
+RATE_SPAN_MS = 250
+"""Length of the interval over which the arrival rate is measured."""
+
+
+@dataclass(slots=True)
+class Batching:
+    """Tracks pending transactions and their arrival rate to decide when the next block is due."""
+
+    block_transactions_max: int
+    pipeline: int
+    timing: Timing
+    waiting: int = 0
+    arrived: int = 0
+    last_proposal_ms: int = 0
+    _rate_per_s: int = 0
+    _span_from_ms: int = 0
+    _span_arrived: int = 0
+
+    def heard(self, waiting: int, arrived: int, now_ms: int) -> None:
+        """Record the number of pending transactions and the total received so far, and update the
+        arrival rate.
+        """
+        self.waiting, self.arrived = waiting, arrived
+        span_ms = now_ms - self._span_from_ms
+        if span_ms >= RATE_SPAN_MS:
+            self._rate_per_s = (arrived - self._span_arrived) * 1000 // span_ms
+            self._span_from_ms, self._span_arrived = now_ms, arrived
+
+    @property
+    def gap_ms(self) -> int:
+        """Minimum time between the last proposal and a block that is not full."""
+        over = self._rate_per_s - LIGHT_PER_S
+        return max(0, min(GAP_MS_MAX, over * GAP_MS_MAX // (HEAVY_PER_S - LIGHT_PER_S)))
+
+    def due_ms(self, in_flight: int, idle_since_ms: int) -> int | None:
+        """Return the earliest time at which a block may be proposed, or None if an in-flight block
+        must become final first.
+
+        `in_flight` is the number of proposed blocks that are not final. `idle_since_ms` is the time
+        of the last proposal.
+        """
+        if in_flight >= self.pipeline:
+            return None
+        if self.waiting >= self.block_transactions_max:
+            return 0
+        if in_flight and not (self.waiting and self._rate_per_s <= LIGHT_PER_S):
+            return None
+        if self.waiting:
+            return self.last_proposal_ms + self.gap_ms
+        return idle_since_ms + self.timing.idle_block_ms

@@ -1,0 +1,405 @@
+"""The interface shared by all consensus engines: the events they accept and the effects they
+return.
+
+An engine is a function `handle(event, now_ms) -> effects`. It has no access to sockets, disks or
+clocks, and treats blocks as opaque bytes. Its owner, the replica in `node.core`, builds, validates
+and executes blocks, writes records to disk and sends messages.
+
+A `SendMessage` with `after_sync` set may be sent only after the records from the same call are
+durable. At that point the replica also delivers it back to the engine as a `MessageReceived` from
+itself, so a node never counts its own vote before other nodes can.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Protocol, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.consensus.stall_status import Waiting
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
+
+# -- Events ----------------------------------------------------------------------------------------
+
+
+class MessageReceived(Struct, frozen=True):
+    """A message from a validator. The sender is authenticated, but the content is untrusted."""
+
+    sender: NodeId
+    message: bytes
+
+
+class WorkWaiting(Struct, frozen=True):
+    """Reports how many transactions are waiting to be ordered."""
+
+    ready: int
+    """Transactions that are not in any proposal on the current chain."""
+    outstanding: int
+    """Transactions that are not final yet."""
+    arrived: int
+    """Total transactions received since the node started."""
+
+
+class BlockMade(Struct, frozen=True):
+    """The response to `MakeBlock`: a new block, executed on top of the block `parent_link`."""
+
+    parent_link: Link
+    block: "Block"
+    transactions: int
+
+
+class ValidationResult(Enum):
+    """The result of validating a proposed block."""
+
+    AGREE = "agree"
+    """The block is valid and execution produced the proposed block hash. The block is persisted
+    together with our vote.
+    """
+    REFUSE = "refuse"
+    """The block is invalid, or its timestamp is outside the accepted range."""
+    DISAGREE = "disagree"
+    """The block is valid, but execution failed or produced a different block hash."""
+
+
+class BlockValidated(Struct, frozen=True):
+    """The response to `ValidateBlock`, delivered immediately or in a later step."""
+
+    view: View
+    link: Link
+    verdict: ValidationResult
+    own_link: Link | None = None
+    """The block hash that our own execution produced, if any."""
+
+
+class CaughtUp(Struct, frozen=True):
+    """The replica has fetched, executed and finalized all blocks up to the one in `certificate`."""
+
+    certificate: Certificate
+
+
+class PeerUp(Struct, frozen=True):
+    peer: NodeId
+
+
+class PeerDown(Struct, frozen=True):
+    peer: NodeId
+
+
+class ReadIndex(Struct, frozen=True):
+    """Requests a read index: a height at or above every validator's last final block.
+
+    The engine responds with `IndexKnown`. If no response arrives, the caller should retry.
+    """
+
+    round: int
+    """A counter chosen by the caller. The response to a round also satisfies all earlier rounds."""
+
+
+class HandOver(Struct, frozen=True):
+    """Requests a leadership transfer to validator `to`, or to the best candidate if `to` is None.
+    Ignored unless this node is the leader.
+    """
+
+    to: NodeId | None = None
+
+
+class CensorshipDetected(Struct, frozen=True):
+    """The leader of `view` keeps omitting overdue transactions of `bank` from its blocks."""
+
+    view: View
+    bank: int
+    cannot: bool = False
+    """True if the leader cannot order the transactions because its release does not support
+    them.
+    """
+
+
+class Tick(Struct, frozen=True):
+    """A timer event, delivered at the engine's `deadline_ms`."""
+
+
+Event: TypeAlias = (
+    MessageReceived
+    | WorkWaiting
+    | BlockMade
+    | BlockValidated
+    | CaughtUp
+    | PeerUp
+    | PeerDown
+    | ReadIndex
+    | HandOver
+    | CensorshipDetected
+    | Tick
+)
+
+
+# -- Effects ---------------------------------------------------------------------------------------
+
+
+class Block(Struct, frozen=True):
+    """An encoded block, together with the fields that an engine needs."""
+
+    height: Height
+    link: Link
+    parent_link: Link
+    data: bytes
+    closes: bool = False
+    """True for the last block of an epoch. Only the next epoch's engine builds on it."""
+
+
+class SendMessage(Struct, frozen=True):
+    """Send a message to validator `to`, or to all other validators if `to` is None.
+
+    If `after_sync` is set, the message is sent only after all records up to this call are durable,
+    and is then also delivered back to this engine.
+    """
+
+    message: bytes
+    to: NodeId | None = None
+    after_sync: bool = False
+
+
+class PersistRecord(Struct, frozen=True):
+    """Write the engine's state record to disk, replacing the previous one."""
+
+    record: bytes
+
+
+class PersistGuard(Struct, frozen=True):
+    """Write the double-sign guard's record to the database, then to the file next to the vote key.
+    Both writes precede any `after_sync` message.
+    """
+
+    record: bytes
+
+
+class PersistBlock(Struct, frozen=True):
+    """Write this block and its transactions to disk, atomically with the records from the same
+    call.
+    """
+
+    block: Block
+
+
+class CacheBlock(Struct, frozen=True):
+    """Cache this block in memory, because a certificate for it may still arrive. We have not voted
+    for it.
+    """
+
+    block: Block
+
+
+class MakeBlock(Struct, frozen=True):
+    """Build and execute a block on top of `parent_link`. The replica responds with `BlockMade`."""
+
+    height: Height
+    parent_link: Link
+    empty: bool
+    """If True, build the block without transactions."""
+
+
+class ValidateBlock(Struct, frozen=True):
+    """Validate and execute a proposed block, and compare the resulting block hash. The replica
+    responds with `BlockValidated`.
+    """
+
+    view: View
+    block: Block
+    fresh: bool
+    """Whether to check the block's timestamp against our clock. False for a block that an earlier
+    leader already proposed.
+    """
+    view_age: int
+    """Number of views since the last final block. Each one increases how old a fresh block's
+    timestamp may be.
+    """
+
+
+class Final(Struct, frozen=True):
+    """`block` and its ancestors are final. The certificate is for this block or for a
+    descendant.
+    """
+
+    block: Block
+    certificate: Certificate
+
+
+class Behind(Struct, frozen=True):
+    """A certificate proves that this node is missing final blocks. The replica should fetch them
+    from peers and then deliver `CaughtUp`.
+    """
+
+    certificate: Certificate
+
+
+class IndexKnown(Struct, frozen=True):
+    """The response to `ReadIndex`: when the round was requested, no validator had a final block
+    above height `index`.
+    """
+
+    round: int
+    index: Height
+
+
+class EpochAhead(Struct, frozen=True):
+    """Request final blocks from `sender`, because it appears to be in a later epoch or because no
+    validator responds to us. This is only a hint.
+    """
+
+    sender: NodeId
+
+
+class ViewEntered(Struct, frozen=True):
+    """A new view has started. The replica should drop proposals that are not on the view's chain
+    and return their transactions to the mempool.
+    """
+
+    view: View
+
+
+class ReportEvidence(Struct, frozen=True):
+    """Store evidence that a validator signed two conflicting statements (see
+    `network.proofs.equivocation`).
+    """
+
+    evidence: bytes
+
+
+class Anomaly(Struct, frozen=True):
+    """Alert the operator to a condition that never occurs in a correct network. If `halt` is set,
+    this node stops signing.
+    """
+
+    sentence: str
+    halt: bool = False
+
+
+class Trace(Struct, frozen=True):
+    """A structured trace event for logs and test transcripts."""
+
+    name: str
+    facts: Mapping[str, object] = msgspec.field(default_factory=dict)
+
+
+Effect: TypeAlias = (
+    SendMessage
+    | PersistRecord
+    | PersistGuard
+    | PersistBlock
+    | CacheBlock
+    | MakeBlock
+    | ValidateBlock
+    | Final
+    | Behind
+    | IndexKnown
+    | EpochAhead
+    | ViewEntered
+    | ReportEvidence
+    | Anomaly
+    | Trace
+)
+
+
+# -- Dependencies and configuration ----------------------------------------------------------------
+
+
+class Crypto(Protocol):
+    """Signs with this validator's vote key and verifies other validators' signatures. Both
+    operations are deterministic.
+    """
+
+    def sign(self, message: bytes) -> bytes:
+        """Return our 64-byte signature of `message`."""
+        ...
+
+    def verify(self, key: bytes, message: bytes, signature: bytes) -> bool:
+        """Return True if `signature` is a valid signature of `message` under the public key
+        `key`.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """The timeouts of a consensus engine."""
+
+    view_timeout_ms: int
+    """How long to wait for a final block before replacing the leader. Doubles after each failed
+    attempt, up to `view_timeout_ms_max`.
+    """
+    view_timeout_ms_max: int
+    idle_block_ms: int
+    """Interval between empty blocks while there are no transactions to order."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """The configuration of an engine, which serves one epoch of one lane of a network."""
+
+    me: NodeId
+    vote_keys: Mapping[NodeId, bytes]
+    chain: int
+    lane: int
+    epoch: Epoch
+    genesis_link: Link
+    pipeline: int
+    block_transactions_max: int
+    timing: Timing
+    describe: Callable[[bytes], Block | None]
+    """Decodes a block and computes its hash. Returns None if the bytes are not a valid block
+    encoding.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """The consensus state that was read from disk at startup."""
+
+    record: bytes | None
+    guard: bytes | None
+    final: Certificate | None
+    """The certificate of the last final block. It may certify a descendant of that block."""
+    final_height: Height
+    final_link: Link
+    blocks: Sequence[Block]
+    """The last final block, and any later blocks that were persisted before a vote."""
+
+
+@dataclass(frozen=True, slots=True)
+class EngineStatus:
+    """The engine's status, as reported to operators."""
+
+    view: View
+    active: bool
+    leader: NodeId
+    final_height: Height
+    in_flight: int
+    waiting: Waiting
+    alarm: str | None
+
+    @property
+    def waiting_for(self) -> str:
+        """A phrase that describes what the engine needs in order to make progress."""
+        return self.waiting.unblocks
+
+
+class Engine(Protocol):
+    """A consensus engine: one validator's state machine for ordering the blocks of one epoch."""
+
+    def handle(self, event: Event, now_ms: int) -> list[Effect]:
+        """Process one event and return the effects that the replica must perform, in order."""
+        ...
+
+    @property
+    def deadline_ms(self) -> int:
+        """The time at which the next `Tick` is due."""
+        ...
+
+    def status(self) -> EngineStatus: ...
+
+
+Alarm = Anomaly
+"""The name of `Anomaly` in earlier releases."""

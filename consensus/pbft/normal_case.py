@@ -1,0 +1,454 @@
+"""PBFT's normal-case protocol: proposal, PREPARE votes and COMMIT votes (Castro and Liskov 1999,
+section 4.2).
+
+The leader proposes a block, and each validator that accepts it votes PREPARE. A quorum of PREPARE
+votes forms a prepared certificate, and a validator that has one votes COMMIT. A quorum of COMMIT
+votes makes the block and its ancestors final.
+
+Within a view, a validator votes PREPARE first for the view's tip, and after that only for a child
+of the last block it voted for or of the last final block. A vote for a block is therefore also a
+vote for all of its non-final ancestors.
+
+The replica validates blocks, and `consensus.pbft.view_change` replaces the leader. `DIVERGENCE.md`
+lists the differences from the paper.
+"""
+
+from tallystick.consensus.engine_api import (
+    Anomaly,
+    Behind,
+    Block,
+    BlockMade,
+    BlockValidated,
+    CacheBlock,
+    Final,
+    MakeBlock,
+    PersistBlock,
+    ValidateBlock,
+    ValidationResult,
+)
+from tallystick.consensus.pbft import equivocation, signed_votes
+from tallystick.consensus.pbft.messages import BlockRequest, Decided, Disagree, Proposal, Vote
+from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, VIEWS_AHEAD_MAX, PbftState
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.ids import Height, Link, NodeId
+from tallystick.network.wire.vote_signing import Phase, disagree_message, proposal_message
+
+EMPTY_AFTER_FAILED_VIEWS = 3
+"""Number of views without a final block after which leaders propose empty blocks. This keeps
+transactions that make every proposal fail from stopping the network.
+"""
+
+
+# -- Leader ----------------------------------------------------------------------------------------
+
+
+def propose(state: PbftState, now_ms: int) -> bool:
+    """As the leader, propose the view's tip first, and afterwards request a new block from the
+    replica whenever one is due.
+
+    Return True on the view's first step. There may then be a block to validate, so the caller must
+    call `advance` again.
+    """
+    if not state.leads or state.making is not None or state.halted:
+        return False
+    opens = state.head is None
+    if opens and not _take_tip(state, now_ms):
+        return False
+    height, link = present(state.head, "the leader has no head block to build on", view=state.view)
+    if height < state.final_height:
+        height, link = state.head = (state.final_height, state.final_link)
+    at_ms = due_ms(state)
+    if at_ms is not None and now_ms >= at_ms:
+        state.making = link
+        empty = state.synchronizer.failed >= EMPTY_AFTER_FAILED_VIEWS
+        state.out.append(MakeBlock(Height(height + 1), link, empty))
+    return opens
+
+
+def due_ms(state: PbftState) -> int | None:
+    """Return the earliest time at which we may propose another block, or None if another event must
+    happen first.
+    """
+    if state.head is None or state.making is not None or not state.leads:
+        return None
+    if state.closes(state.head[1]):
+        return None  # the epoch's last block: the next engine builds on it
+    tip, (height, link) = state.tip, state.head
+    carried = tip is not None and tip.link == link and height > state.final_height
+    if carried and state.own_prepares.get(height) != link:
+        return None  # the replica must execute the tip before it can build on it
+    return state.batching.due_ms(state.in_flight, state.batching.last_proposal_ms)
+
+
+def _take_tip(state: PbftState, now_ms: int) -> bool:
+    """Propose the view's tip, unless it is already final. Return False if we do not have the block
+    yet.
+    """
+    tip = state.tip
+    if tip is None or tip.height <= state.final_height:
+        state.head = (state.final_height, state.final_link)
+        if state.view > 0 and state.final_certificate is not None:
+            state.send(Decided(state.final_certificate))
+        return True
+    block = state.blocks.get(tip.link)
+    if block is None:
+        return False  # `ask_for_tip` has requested it, and retries on every retransmission
+    state.head = (block.height, block.link)
+    _send_proposal(state, block, now_ms)
+    return True
+
+
+def on_block_made(state: PbftState, made: BlockMade, now_ms: int) -> None:
+    """Propose the block that the replica has just built."""
+    if state.making != made.parent_link:
+        return  # the view changed in the meantime
+    state.making = None
+    if not state.leads or state.head is None or state.head[1] != made.parent_link:
+        return
+    block = made.block
+    state.head = (block.height, block.link)
+    state.batching.waiting = max(0, state.batching.waiting - made.transactions)
+    _send_proposal(state, block, now_ms)
+
+
+def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
+    """Sign and broadcast a proposal, if the double-sign guard allows it."""
+    if not state.guard.may_propose(state.view, block.height, block.link):
+        state.trace("guard-refused", kind="proposal", height=block.height)
+        state.may_lead = False
+        return
+    state.batching.last_proposal_ms = now_ms
+    state.blocks[block.link] = block
+    state.proposals[block.height] = block.link
+    state.out.append(PersistBlock(block))
+    state.persist_guard()
+    proposal = signed_proposal(state, block)
+    if state.prepared_in == state.view:
+        state.send(proposal)  # no sync needed: after a restart we would not lead this view again
+    else:
+        state.send_after_sync(proposal)
+    state.trace("propose", view=state.view, height=block.height, link=block.link)
+
+
+def signed_proposal(state: PbftState, block: Block) -> Proposal:
+    setup = state.setup
+    message = proposal_message(
+        setup.chain,
+        setup.lane,
+        setup.epoch,
+        state.view,
+        block.height,
+        block.link,
+        block.parent_link,
+    )
+    return Proposal(setup.epoch, state.view, block.data, state.sign(message))
+
+
+# -- All validators --------------------------------------------------------------------------------
+
+
+def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
+    """Store the leader's first proposal (PRE-PREPARE) for each height in this view. A conflicting
+    second proposal is reported as equivocation.
+    """
+    view, setup = proposal.view, state.setup
+    if proposal.epoch != setup.epoch or sender != state.leader_of(view):
+        return None
+    if view > state.view or (view == state.view and not state.active):
+        return _stash(state, proposal)
+    block = setup.describe(proposal.block)
+    if block is None:
+        return state.trace("bad-proposal", sender=sender)
+    if not state.final_height <= block.height <= state.final_height + HEIGHTS_AHEAD_MAX:
+        return None
+    if view < state.view:
+        # We have left that view, but the others may still finalize this block, so cache it.
+        state.out.append(CacheBlock(block))
+        return None
+    known = state.proposals.get(block.height)
+    if known is not None:  # section 4.2: accept only one PRE-PREPARE per view and sequence number
+        if known != block.link:
+            state.trace("equivocation", sender=sender, height=block.height)
+            equivocation.two_proposals(
+                state, sender, proposal, block.height, block.link, block.parent_link
+            )
+        return None
+    message = proposal_message(
+        setup.chain, setup.lane, setup.epoch, view, block.height, block.link, block.parent_link
+    )
+    if sender != setup.me and not state.crypto.verify(
+        setup.vote_keys[sender], message, proposal.signature
+    ):
+        return state.trace("forged-proposal", sender=sender)
+    state.proposals[block.height] = block.link
+    state.proposal_signatures[block.height] = proposal.signature
+    signed_votes.proposed(state, sender, proposal, block)
+    state.blocks.setdefault(block.link, block)
+    return None
+
+
+def _stash(state: PbftState, proposal: Proposal) -> None:
+    """Buffer a proposal for a view that we have not entered yet."""
+    if proposal.view <= state.view + VIEWS_AHEAD_MAX:
+        kept = state.stash.setdefault(proposal.view, [])
+        if len(kept) < 2 * state.setup.pipeline:
+            kept.append(proposal)
+
+
+def advance(state: PbftState) -> None:
+    """Request validation of the next block that we may vote for, if the leader has proposed it."""
+    if not state.active or state.validating is not None or not state.may_sign:
+        return None
+    block = _next_block(state)
+    if block is None or block.link in state.refused:
+        return None
+    if block.link == state.final_link:
+        _prepare(state, block)  # already final here: vote again so that the others can finalize it
+        if state.final_certificate is not None:
+            state.send(Decided(state.final_certificate))
+        return advance(state)  # the leader may already have proposed its child
+    state.validating = block.link
+    carried = state.tip is not None and state.tip.link == block.link
+    state.out.append(ValidateBlock(state.view, block, not carried, state.view - state.final_view))
+    return None
+
+
+def _next_block(state: PbftState) -> Block | None:
+    """Return the next proposed block that we may vote for, or None if it has not arrived.
+
+    This is a child of the last block we voted for in this view. If we have not voted yet, it is the
+    view's tip, or a child of the last final block if the tip is final.
+    """
+    last, tip = state.last, state.tip
+    if last is not None and last[0] >= state.final_height:
+        return _child_of(state, *last)
+    if last is None and tip is not None and tip.height >= state.final_height:
+        block = _proposed(state, tip.height)
+        if block is not None and block.link == tip.link:
+            return block
+        if tip.height > state.final_height:
+            return None
+    return _child_of(state, state.final_height, state.final_link)
+
+
+def _proposed(state: PbftState, height: Height) -> Block | None:
+    """Return the block that the leader proposed at `height`, or None."""
+    link = state.proposals.get(height)
+    return None if link is None else state.blocks.get(link)
+
+
+def _child_of(state: PbftState, height: Height, link: Link) -> Block | None:
+    """Return the proposed child of the given block, or None."""
+    child = _proposed(state, Height(height + 1))
+    if child is None or child.parent_link != link or state.closes(link):
+        return None  # children of the epoch's last block belong to the next engine
+    return child
+
+
+def on_validated(state: PbftState, validated: BlockValidated) -> None:
+    """Vote PREPARE for a block that passed validation. If our execution result differs, report that
+    to the other validators.
+    """
+    if validated.view != state.view or validated.link != state.validating or not state.active:
+        return
+    if not state.may_sign:
+        return
+    state.validating = None
+    block = state.blocks.get(validated.link)
+    if block is None:
+        return
+    if validated.verdict is ValidationResult.AGREE:
+        _prepare(state, block)
+        return
+    state.refused.add(block.link)
+    state.trace("refused", height=block.height, link=block.link, verdict=validated.verdict.value)
+    if validated.verdict is ValidationResult.DISAGREE:
+        _disagree(state, block, validated.own_link or Link(bytes(32)))
+
+
+def _prepare(state: PbftState, block: Block) -> None:
+    """Vote PREPARE for `block`, if the double-sign guard allows it."""
+    if not state.guard.may_prepare(
+        state.view, block.height, block.link, block.parent_link, state.final_link
+    ):
+        state.refused.add(block.link)
+        return state.trace("guard-refused", kind="prepare", height=block.height)
+    state.last = (block.height, block.link)
+    state.own_prepares[block.height] = block.link
+    state.out.append(PersistBlock(block))
+    _vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
+    return None
+
+
+def _vote(state: PbftState, phase: Phase, height: Height, link: Link, parent_link: Link) -> None:
+    """Sign a vote and send it once the double-sign guard's record is durable."""
+    state.persist_guard()
+    signature = state.sign(state.vote_bytes(phase, state.view, height, link, parent_link))
+    epoch = state.setup.epoch
+    state.send_after_sync(Vote(phase, epoch, state.view, height, link, parent_link, signature))
+    state.trace(phase.name.lower(), view=state.view, height=height, link=link)
+
+
+def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
+    """Record a validator's vote. Return True if there may now be enough votes for a new
+    certificate.
+
+    The vote may be stale, duplicated or forged. Its signature is verified only when it is used in a
+    certificate.
+    """
+    phase, view, height = vote.phase, vote.view, vote.height
+    if sender != state.setup.me:
+        signed_votes.voted(state, sender, vote)
+    elif phase is Phase.PREPARE:
+        state.prepared_in = view
+    if vote.epoch != state.setup.epoch or view > state.view + VIEWS_AHEAD_MAX:
+        return False
+    if view < state.view and (phase is Phase.PREPARE or view < state.final_view):
+        return False
+    if not state.final_height <= height <= state.final_height + HEIGHTS_AHEAD_MAX:
+        return False
+    ballots = state.ballots.setdefault((view, height, phase), {})
+    earlier = ballots.setdefault(sender, vote)
+    if earlier.link != vote.link:
+        state.trace("double-vote", sender=sender, height=height)
+        equivocation.two_votes(state, sender, earlier, vote)
+    if len(ballots) < state.quorum:
+        return False
+    return height > state.final_height if phase is Phase.COMMIT else height not in state.prepared
+
+
+def count(state: PbftState, now_ms: int) -> None:
+    """Form certificates from the recorded votes, vote COMMIT for newly prepared blocks, and report
+    newly final blocks.
+    """
+    if state.active:
+        for height, link in tuple(state.own_prepares.items()):
+            if height in state.prepared:
+                continue
+            certificate = state.quorum_certificate(Phase.PREPARE, state.view, height, link)
+            if certificate is not None:
+                _on_prepared(state, certificate)
+    quorum, final_height, decided = state.quorum, state.final_height, None
+    # Consider only positions with a quorum of votes, because a malicious validator can vote at
+    # every height and view.
+    full = [
+        (place, ballots)
+        for place, ballots in state.ballots.items()
+        if len(ballots) >= quorum and place[1] > final_height and place[2] is Phase.COMMIT
+    ]
+    for (view, height, phase), ballots in full:
+        if decided is not None and height <= decided.height:
+            continue
+        for link in {vote.link: None for vote in ballots.values()}:
+            certificate = state.quorum_certificate(phase, view, height, link)
+            if certificate is not None:
+                decided = certificate
+    if decided is not None:
+        on_commit_certificate(state, decided, now_ms)
+
+
+def _on_prepared(state: PbftState, certificate: Certificate) -> None:
+    """Vote COMMIT for a prepared block. The prepared certificate is persisted before the vote is
+    sent.
+    """
+    state.prepared.add(certificate.height)
+    state.raise_high(certificate)
+    if not state.guard.may_commit(state.view, certificate.height, certificate.link):
+        return state.trace("guard-refused", kind="commit", height=certificate.height)
+    state.persist()
+    _vote(state, Phase.COMMIT, certificate.height, certificate.link, certificate.parent_link)
+    return None
+
+
+def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: int) -> None:
+    """Finalize the certified block and its ancestors. If we did not vote for all of them, ask the
+    replica to fetch them instead.
+    """
+    state.raise_high(certificate)
+    if certificate.height <= state.final_height:
+        return
+    path: list[Block] = []
+    link = certificate.link
+    while link != state.final_link:
+        block = state.blocks.get(link)
+        if block is None or state.own_prepares.get(block.height) != link:
+            state.out.append(Behind(certificate))
+            return
+        path.append(block)
+        link = block.parent_link
+    for block in reversed(path):
+        state.out.append(Final(block, certificate))
+    became_final(state, certificate, now_ms)
+
+
+def became_final(state: PbftState, certificate: Certificate, now_ms: int) -> None:
+    """Record a new last final block and discard older state. Called after a commit quorum and after
+    catching up.
+    """
+    state.final_height, state.final_link = certificate.height, certificate.link
+    state.final_certificate = certificate
+    state.raise_high(certificate)
+    state.persist()
+    state.forget_below(certificate.height)
+    validated = state.blocks.get(state.validating) if state.validating is not None else None
+    if validated is None or validated.height <= certificate.height:
+        state.validating = None  # finalized without our vote, so no validation result will arrive
+    state.synchronizer.progress(now_ms, state.outstanding > 0)
+    state.trace("final", view=certificate.view, height=certificate.height, link=certificate.link)
+
+
+# -- Execution mismatches --------------------------------------------------------------------------
+
+
+def _disagree(state: PbftState, block: Block, own: Link) -> None:
+    """Tell the other validators that executing `block` gave us a different block hash."""
+    setup = state.setup
+    message = disagree_message(
+        setup.chain, setup.lane, setup.epoch, state.view, block.height, block.link, own
+    )
+    signature = state.sign(message)
+    state.send_after_sync(
+        Disagree(setup.epoch, state.view, block.height, block.link, own, signature)
+    )
+
+
+def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
+    """Count validators whose execution of a proposal differs from the leader's, and raise an alert
+    at f+1, since at least one is then honest.
+
+    If the proposal is the view's tip and is not final, also halt, because the view can only
+    continue from that block.
+    """
+    if said.epoch != state.setup.epoch or said.view != state.view:
+        return None
+    setup = state.setup
+    message = disagree_message(
+        setup.chain, setup.lane, setup.epoch, said.view, said.height, said.proposed, said.own
+    )
+    if not state.crypto.verify(setup.vote_keys[sender], message, said.signature):
+        return state.trace("forged-disagreement", sender=sender)
+    if said.proposed not in state.disagreements and len(state.disagreements) >= HEIGHTS_AHEAD_MAX:
+        return None
+    voices = state.disagreements.setdefault(said.proposed, set())
+    voices.add(sender)
+    if len(voices) == state.faults + 1:
+        tip = state.tip
+        halt = tip is not None and tip.link == said.proposed and not tip.commits
+        state.alarm = (
+            f"{len(voices)} members executed the block proposed at height {said.height} differently"
+        )
+        state.halted = state.halted or halt
+        state.out.append(Anomaly(state.alarm, halt))
+    return None
+
+
+def ask_for_tip(state: PbftState) -> None:
+    """As the leader, request the tip block from the other validators if we do not have it. It is
+    certified, so f+1 honest validators have it.
+    """
+    tip = state.tip
+    if tip is None or not state.leads or state.head is not None:
+        return
+    if tip.height > state.final_height and tip.link not in state.blocks:
+        state.send(BlockRequest(tip.link))

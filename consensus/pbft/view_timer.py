@@ -1,0 +1,159 @@
+"""The PBFT view timer, which decides when to start a view change because no block has become final.
+
+The timer restarts with every final block, and the timeout doubles after each failed view, up to a
+maximum. It is never shorter than four average block intervals, so load alone does not cause view
+changes. An idle network produces an empty block every `idle_block_ms`, so a failed leader is always
+detected.
+
+A late tick means that this process was paused and not that the leader failed, so the timer is
+extended once by half the timeout. If the connection to the leader is lost, the timeout drops to a
+third of the base timeout.
+
+`consensus.pbft.view_change` performs the view change, and joins view changes that other validators
+started.
+"""
+
+from dataclasses import dataclass
+
+from tallystick.consensus.engine_api import Timing
+
+RESEND_MS_MIN = 150
+LATE_TICK_MS = 150
+INTERVALS_PER_TIMEOUT = 4
+INTERVAL_MS_MAX = 2_000
+
+
+@dataclass(slots=True)
+class Synchronizer:
+    """The timer of the current view."""
+
+    timing: Timing
+    failed: int = 0
+    """Number of consecutive views that produced no final block."""
+    _interval_ms: int = 0
+    """Moving average of the interval between final blocks while transactions are pending."""
+    _since_ms: int = 0
+    _due_from_ms: int | None = None
+    _owed_ms: int = 0
+    _opened: bool = True
+    _forgiven: bool = False
+    _suspect_until_ms: int | None = None
+    _leader_gone: bool = False
+    """True if the connection to the leader was lost. Its last blocks may still become final, but no
+    new ones will arrive.
+    """
+
+    @property
+    def timeout_ms(self) -> int:
+        """How long to wait for a final block in this view."""
+        usual_ms = INTERVALS_PER_TIMEOUT * self._interval_ms
+        wait_ms = max(self.timing.view_timeout_ms, usual_ms)
+        if self.failed:
+            wait_ms <<= min(self.failed, 10)
+        return min(wait_ms, self.timing.view_timeout_ms_max)
+
+    @property
+    def due_from_ms(self) -> int:
+        """The time at which the next final block is due. It is unaffected by view changes and may
+        be in the future.
+        """
+        return self._due_from_ms if self._due_from_ms is not None else self._since_ms
+
+    @property
+    def resend_ms(self) -> int:
+        """The retransmission interval."""
+        return max(RESEND_MS_MIN, self.timing.view_timeout_ms // 2)
+
+    def progress(self, now_ms: int, work: bool) -> None:
+        """Restart the timer after a block becomes final. `work` is True if transactions are
+        pending.
+        """
+        self.failed = 0
+        if not self._owed_ms:
+            # Average over about eight blocks. Idle intervals are skipped, because they say nothing
+            # about load.
+            self._interval_ms += (
+                min(now_ms - self._since_ms, INTERVAL_MS_MAX) - self._interval_ms
+            ) // 8
+        owed_ms = 0 if work else self.timing.idle_block_ms
+        self._due_from_ms = now_ms + owed_ms
+        self._wait(now_ms, owed_ms)
+
+    def owes(self, work: bool, now_ms: int) -> None:
+        """Record whether transactions are pending. If so, a block is due now; otherwise it is due
+        after the idle interval.
+        """
+        if work and self._owed_ms and now_ms < self._since_ms + self._owed_ms:
+            self._due_from_ms = now_ms
+            self._wait(now_ms, 0)
+        elif not work and self._opened and not self._owed_ms:
+            self._owed_ms = self.timing.idle_block_ms
+
+    def entered(self, now_ms: int) -> None:
+        """Restart the timer on entering a new view, whose first block is due immediately."""
+        self._opened, self._leader_gone = True, False
+        self._wait(now_ms, 0)
+
+    def reconnected(self, now_ms: int) -> None:
+        """Restart the timer when a quorum is connected again."""
+        if self._opened:
+            self._wait(now_ms, 0)
+
+    def left(self, now_ms: int) -> None:
+        """Stop the timer after leaving a view, until a quorum has also left it. Advancing further
+        alone would not help.
+        """
+        self._opened = False
+        self._wait(now_ms, 0)
+
+    def quorum_left(self, now_ms: int) -> None:
+        """Restart the timer once a quorum has left the view, because the next leader must now start
+        the new one.
+        """
+        if not self._opened:
+            self._opened = True
+            self._wait(now_ms, 0)
+
+    def suspect(self, now_ms: int) -> None:
+        """Shorten the timeout because the connection to the leader was lost."""
+        self._leader_gone = True
+        if not self.failed:
+            self._suspect_until_ms = now_ms + self.timing.view_timeout_ms // 3
+
+    def leader_back(self) -> None:
+        """Restore the normal timeout, starting with the next block, because the leader has
+        reconnected.
+        """
+        self._leader_gone = False
+
+    @property
+    def deadline_ms(self) -> int | None:
+        """The time at which the view times out, or None while the timer is stopped."""
+        if not self._opened:
+            return None
+        wait_until_ms = self._since_ms + self._owed_ms + self.timeout_ms
+        if self._suspect_until_ms is not None:
+            return min(wait_until_ms, self._suspect_until_ms)
+        return wait_until_ms
+
+    def expired(self, now_ms: int) -> bool:
+        """Return True if the view has timed out. If the tick is so late that this process must have
+        been paused, extend the timer once instead.
+        """
+        deadline_ms = self.deadline_ms
+        if deadline_ms is None or now_ms < deadline_ms:
+            return False
+        if now_ms > deadline_ms + LATE_TICK_MS and not self._forgiven:
+            self._since_ms, self._owed_ms = now_ms - self.timeout_ms // 2, 0
+            self._suspect_until_ms, self._forgiven = None, True
+            return False
+        return True
+
+    def _wait(self, now_ms: int, owed_ms: int) -> None:
+        """Restart the timer for a block that is due in `owed_ms`."""
+        if self._due_from_ms is None:
+            self._due_from_ms = now_ms
+        self._since_ms, self._owed_ms = now_ms, owed_ms
+        self._forgiven, self._suspect_until_ms = False, None
+        if self._leader_gone:
+            self.suspect(now_ms + owed_ms)

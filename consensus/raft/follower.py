@@ -1,0 +1,370 @@
+"""The follower's side of Raft log replication: appending and acknowledging the leader's entries
+(Ongaro's thesis, section 3.5).
+
+An entry passes the consistency check if the follower's log contains the preceding entry. Its block
+must also be valid and execute to the proposed block hash. Only then may it replace an entry from an
+older term at the same height, and never a committed one. An entry is acknowledged once it is
+durable.
+
+The replica validates blocks. The leader's side is in `consensus.raft.replication`.
+"""
+
+from tallystick.consensus.engine_api import (
+    BlockValidated,
+    CacheBlock,
+    PersistBlock,
+    ValidateBlock,
+    ValidationResult,
+    ViewEntered,
+)
+from tallystick.consensus.raft.elections import advance_term
+from tallystick.consensus.raft.log import Entry
+from tallystick.consensus.raft.messages import AppendAck, AppendEntries, AppendReject, Declined
+from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Role
+from tallystick.network.wire.ids import Height, Link, NodeId, View
+
+_NONE = Link(bytes(32))
+
+
+# -- AppendEntries ---------------------------------------------------------------------------------
+
+
+def on_append_entries(state: RaftState, sender: NodeId, append: AppendEntries, now_ms: int) -> None:
+    """Handle `AppendEntries`: follow the sender if its term is current, queue new entries for
+    validation, and reply with `AppendAck` or `AppendReject`.
+    """
+    if append.epoch != state.setup.epoch or sender == state.me:
+        return None
+    if append.term < state.term:
+        # The sender must learn our later term, or it could never lead us again (etcd issue 8243).
+        return _nack(state, sender, append)
+    if append.term > state.term:
+        advance_term(state, append.term, now_ms)
+    if not _follow(state, sender, now_ms):
+        return None
+    entries = _entries(state, append)
+    if entries is None:
+        return state.trace("garbage", sender=sender, reason="entries that do not chain")
+    last = append.prev_height + len(entries)
+    if append.prev_height < state.final_height:
+        # Our final blocks are committed, so the leader's log contains them too.
+        entries = [entry for entry in entries if entry.block.height > state.final_height]
+    elif (
+        _term_at(state, append.prev_height) != append.prev_term
+    ):  # section 3.5: the consistency check
+        return _nack(state, sender, append)
+    state.leader_commit = max(state.leader_commit, append.commit)
+    equal = _take(state, min(last, max(append.prev_height, state.final_height)), entries)
+    if equal is None:
+        return None
+    state.verified = max(state.verified, equal)
+    advance_commit(state)
+    if append.round or (append.entries and equal == last):
+        _acknowledge(state, min(Height(last), state.verified), append.round)
+    return None
+
+
+def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
+    """Accept the sender as the leader of this term. If the term already has another leader, which
+    no crash can explain, raise an alert and return False.
+    """
+    if state.leads or (state.leader is not None and state.leader != sender):
+        state.alarm_once(
+            f"members {state.leader} and {sender} both claim to be the leader of term {state.term}",
+            True,
+        )
+        return False
+    state.clock.heard_leader(now_ms)
+    if state.role is not Role.FOLLOWER:
+        state.role = Role.FOLLOWER
+        state.votes.clear()
+    if state.leader is None:
+        state.leader, state.validating = sender, None
+        state.out.append(ViewEntered(state.term))
+        state.trace("follows", term=state.term, leader=sender)
+    return True
+
+
+def _entries(state: RaftState, append: AppendEntries) -> list[Entry] | None:
+    """Decode the entries of an `AppendEntries` message. Return None if the blocks do not form a
+    chain, or if the terms decrease or exceed the leader's.
+    """
+    entries: list[Entry] = []
+    height, term, link = append.prev_height, append.prev_term, None
+    for row in append.entries:
+        block = state.setup.describe(row.block)
+        if block is None or block.height != height + 1 or not term <= row.term <= append.term:
+            return None
+        if link is not None and block.parent_link != link:
+            return None
+        if row.carried and not (block.closes and row.term == append.term):
+            return None
+        entries.append(Entry(row.term, block, row.carried))
+        height, term, link = block.height, row.term, block.link
+    return entries
+
+
+def _term_at(state: RaftState, height: int) -> View | None:
+    """Return the term of the queued or logged entry at `height`, or None if there is no such
+    entry.
+    """
+    if height == state.final_height:
+        return state.final_term
+    incoming = state.incoming
+    if incoming and height >= incoming[0].block.height:
+        index = height - incoming[0].block.height
+        return incoming[index].term if index < len(incoming) else None
+    return state.log.term_at(height)
+
+
+def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
+    """Queue new entries for validation, and return the height up to which our log, excluding the
+    queue, matches the leader's.
+
+    `met` is a height at which both logs are known to match. If the entries contradict settled
+    state, raise an alert and return None.
+    """
+    equal = min(met, state.incoming[0].block.height - 1) if state.incoming else met
+    for entry in entries:
+        block = entry.block
+        if block.height > state.log.last_height + HEIGHTS_AHEAD_MAX:
+            break
+        known = _held(state, block.height)
+        fault = _contradiction(state, entry, known)
+        if fault is not None:
+            state.alarm_once(fault, halt=True)
+            return None
+        if known is not None and known.term == entry.term:
+            if not state.incoming or block.height < state.incoming[0].block.height:
+                equal = block.height
+            continue
+        if known is not None and block.closes:
+            # until it is in our log too
+            state.verified = min(state.verified, Height(block.height - 1))
+        if block.link in state.declined and not _decline_again(state, entry):
+            break
+        state.incoming.append(entry)
+        state.out.append(CacheBlock(block))
+    return Height(equal)
+
+
+def _contradiction(state: RaftState, entry: Entry, known: Entry | None) -> str | None:
+    """Return an alert message if crash faults alone cannot explain this entry, or None otherwise.
+
+    That is the case if the entry differs from a settled entry, is a second block at the same term
+    and height, or extends the last block of the epoch. A later leader may resend that last block
+    under its own term; it is the same block and remains settled.
+    """
+    block, height = entry.block, entry.block.height
+    below = _held(state, height - 1)
+    if below is not None and below.block.closes:
+        return (
+            f"the leader of term {state.term} sent a block above height {height - 1}, which is the "
+            "last block of the epoch"
+        )
+    if known is None or known.term != entry.term:
+        same = entry.carried and known is not None and known.block.link == block.link
+        settled = height <= max(state.commit, state.verified) or bool(state.incoming)
+        if known is not None and settled and not same:
+            return (
+                f"the leader of term {state.term} sent a block that contradicts the settled block "
+                f"at height {height}"
+            )
+        if not _follows(state, block.parent_link, height):
+            return (
+                f"the parent of the leader's block at height {height} does not match this node's "
+                "log"
+            )
+    elif known.block.link != block.link:
+        return f"received two different blocks for term {entry.term} at height {height}"
+    return None
+
+
+def _held(state: RaftState, height: int) -> Entry | None:
+    """Return the queued or logged entry at `height`, or None."""
+    incoming = state.incoming
+    if incoming and height >= incoming[0].block.height:
+        index = height - incoming[0].block.height
+        return incoming[index] if index < len(incoming) else None
+    return state.log.entry(height)
+
+
+def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
+    """Return True if the block just below `height` has the hash `parent_link`."""
+    below = _held(state, height - 1)
+    if below is not None:
+        return below.block.link == parent_link
+    if height - 1 == state.final_height:
+        return state.final_link == parent_link
+    return state.log.link_at(height - 1) == parent_link
+
+
+# -- Replies ---------------------------------------------------------------------------------------
+
+
+def _nack(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
+    """Reject an `AppendEntries` message. The hint is our last entry below the rejected one whose
+    term is not later, where the logs may match.
+    """
+    log = state.log
+    hint = max(log.last_at_most(append.prev_term, append.prev_height - 1), state.final_height)
+    hint_term = state.final_term if hint == state.final_height else log.term_at(hint)
+    round_ = append.round if append.term == state.term else 0
+    epoch, rejected = state.setup.epoch, append.prev_height
+    nack = AppendReject(epoch, state.term, rejected, hint, hint_term or View(0), round_)
+    state.send_after_sync(nack, sender)
+
+
+def _acknowledge(state: RaftState, match: Height, round_: int) -> None:
+    """Tell the leader, after the next sync, that our log matches its log up to `match`."""
+    if state.leader is not None:
+        acked = AppendAck(state.setup.epoch, state.term, match, round_, state.final_height)
+        state.send_after_sync(acked, state.leader)
+
+
+def advance_commit(state: RaftState) -> None:
+    """Advance our commit index to the leader's, but no further than our log is known to match the
+    leader's.
+    """
+    state.commit = Height(max(state.commit, min(state.leader_commit, state.verified)))
+
+
+# -- Validation ------------------------------------------------------------------------------------
+
+
+def advance(state: RaftState) -> None:
+    """Request validation of the next block. Blocks restored from the persisted log come before
+    those that the leader sent.
+    """
+    entry = _next(state)
+    if entry is None:
+        return
+    block = entry.block
+    fresh = (
+        entry.term == state.term
+        and not entry.carried
+        and block.height > max(state.leader_commit, state.commit)
+    )
+    restored = state.log.link_at(block.height) == block.link
+    wish = (block.link, fresh and not restored)
+    if wish == state.validating:
+        return
+    if state.validating is not None and state.validating[0] != block.link:
+        return
+    state.validating = wish
+    state.out.append(ValidateBlock(state.term, block, wish[1], state.term - state.final_term))
+
+
+def _next(state: RaftState) -> Entry | None:
+    """Return the next entry to execute, or None."""
+    for height in range(state.final_height + 1, state.log.last_height + 1):
+        entry = state.log.entry(height)
+        if entry is not None and entry.block.link not in state.executed:
+            incoming = state.incoming
+            if incoming and incoming[0].block.height <= height:
+                break  # about to be replaced
+            return None if entry.block.link in state.declined else entry
+    return state.incoming[0] if state.incoming else None
+
+
+def on_validated(state: RaftState, validated: BlockValidated) -> None:
+    """Append a block to the log if it passed validation, and decline it otherwise."""
+    if (
+        validated.view != state.term
+        or state.validating is None
+        or validated.link != state.validating[0]
+    ):
+        return
+    state.validating = None
+    entry = _next(state)
+    if entry is None or entry.block.link != validated.link:
+        return
+    queued = bool(state.incoming) and entry is state.incoming[0]
+    if validated.verdict is not ValidationResult.AGREE:
+        in_log = state.log.link_at(entry.block.height) == validated.link
+        _decline(state, entry, validated, in_log)
+    elif queued:
+        _append(state, entry)
+    else:
+        state.executed.add(validated.link)
+
+
+def _append(state: RaftState, entry: Entry) -> None:
+    """Append the first queued entry to the log, truncating any entries from older terms at or above
+    its height. Acknowledge it once it is durable.
+    """
+    block = entry.block
+    permitted = state.guard.may_prepare(
+        state.term, block.height, block.link, block.parent_link, state.final_link
+    )
+    if not permitted:
+        state.trace("guard-refused", kind="append", height=block.height)
+        state.incoming.clear()
+        return
+    del state.incoming[0]
+    if block.height <= state.log.last_height:
+        dropped = state.log.truncate_from(block.height)
+        state.executed.difference_update(old.block.link for old in dropped)
+        again = [old.block.link for old in dropped] == [block.link]
+        state.trace(
+            "take-again" if again else "truncate",
+            term=state.term,
+            height=block.height,
+            entries=len(dropped),
+        )
+    state.log.append(entry)
+    state.executed.add(block.link)
+    state.verified = block.height
+    state.must_persist = state.must_persist_guard = True
+    state.out.append(PersistBlock(block))
+    _acknowledge(state, block.height, 0)
+    advance_commit(state)
+    state.trace("append", term=state.term, height=block.height, link=block.link)
+
+
+def _decline(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
+    """Decline a block that failed validation and notify the leader. `in_log` is True if the block
+    was already in our log at startup.
+    """
+    block = entry.block
+    own = (validated.own_link or _NONE) if validated.verdict is ValidationResult.DISAGREE else None
+    state.declined[block.link] = (validated.verdict, own)
+    state.trace("declined", height=block.height, link=block.link, verdict=validated.verdict.value)
+    if in_log:
+        # We acknowledged this block before the restart and now get a different result, so this
+        # release must not become leader.
+        state.lost.add(block.link)
+        state.alarm_once(
+            f"the block at height {block.height} in this node's log gives a different "
+            "execution result than before the restart"
+        )
+        return
+    state.incoming.clear()
+    _send_declined(state, entry, own)
+
+
+def _decline_again(state: RaftState, entry: Entry) -> bool:
+    """Handle a block that we declined earlier and that the leader has resent. Return True if it
+    should be validated again.
+
+    It is validated again once it is committed, because its timestamp is then no longer checked.
+    """
+    verdict, own = state.declined[entry.block.link]
+    if entry.block.height <= state.leader_commit:
+        if verdict is ValidationResult.DISAGREE:
+            state.alarm_once(
+                f"a majority committed the block at height {entry.block.height}, but this "
+                "node's execution result differs",
+                True,
+            )
+            return False
+        del state.declined[entry.block.link]
+        return True
+    _send_declined(state, entry, own)
+    return False
+
+
+def _send_declined(state: RaftState, entry: Entry, own: Link | None) -> None:
+    if state.leader is not None:
+        epoch, block = state.setup.epoch, entry.block
+        state.send(Declined(epoch, state.term, block.height, block.link, own), state.leader)

@@ -1,0 +1,124 @@
+"""Linearizable reads and leadership transfer for Raft (Ongaro's thesis, sections 6.4 and 3.10).
+
+The leader answers a read once a majority has acknowledged a heartbeat round that started after the
+request, so no later leader can have committed a block that the read would miss. A lease would avoid
+that round trip, but a paused process does not notice that its lease has expired (etcd issue 20418).
+A follower forwards the request to its leader. If no response arrives, the replica retries until the
+read times out.
+"""
+
+from tallystick.consensus.engine_api import IndexKnown
+from tallystick.consensus.raft.elections import become_candidate
+from tallystick.consensus.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
+from tallystick.consensus.raft.replication import ask_round
+from tallystick.consensus.raft.state import READS_MAX, RaftState, Read
+from tallystick.network.wire.ids import NodeId, View
+
+# -- Reads -----------------------------------------------------------------------------------------
+
+
+def read(state: RaftState, token: int, now_ms: int) -> None:
+    """Start a read index request. A leader confirms its leadership with a majority, and a follower
+    asks its leader.
+    """
+    if state.leads:
+        _begin(state, state.me, token, now_ms)
+    elif state.leader is not None:
+        state.send(ReadIndexRequest(state.setup.epoch, state.term, token), state.leader)
+    else:
+        state.trace("read-refused", token=token, why="no leader is known")
+
+
+def on_read_index_request(
+    state: RaftState, sender: NodeId, ask: ReadIndexRequest, now_ms: int
+) -> None:
+    """Handle a follower's read index request. The follower's term is irrelevant, because leadership
+    is confirmed after the request arrives.
+    """
+    if ask.epoch == state.setup.epoch and state.leads and sender != state.me:
+        _begin(state, sender, ask.token, now_ms)
+
+
+def on_read_index_reply(state: RaftState, given: ReadIndexReply) -> None:
+    """Pass the leader's read index to the replica.
+
+    The index is valid even if the leader has since been replaced, because a majority confirmed that
+    leader after our request.
+    """
+    if given.epoch == state.setup.epoch:
+        state.out.append(IndexKnown(given.token, given.index))
+
+
+def _begin(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
+    """As the leader, start confirming a read. The read is refused until an entry of our term is
+    committed, because our commit index may be stale until then.
+    """
+    current = state.log.term_at(state.commit) == state.term
+    if not current or len(state.reads) >= READS_MAX:
+        why = "too many wait" if current else "nothing of our term is committed yet"
+        return state.trace("read-refused", token=token, why=why)
+    state.round += 1
+    state.reads.append(Read(asker, token, state.commit, state.round))
+    return ask_round(state, now_ms)
+
+
+def confirm_reads(state: RaftState) -> None:
+    """Respond to every pending read whose heartbeat round a majority has acknowledged."""
+    if not state.leads or not state.reads:
+        return
+    rounds = {peer: progress.round for peer, progress in state.progress.items()}
+    rounds[state.me] = state.round
+    reached = state.configuration.committed_index(rounds)
+    done = [read for read in state.reads if read.round <= reached]
+    state.reads = state.reads[len(done) :]
+    for each in done:
+        if each.asker == state.me:
+            state.out.append(IndexKnown(each.token, each.index))
+        else:
+            state.send(ReadIndexReply(state.setup.epoch, each.token, each.index), each.asker)
+
+
+# -- Leadership transfer ---------------------------------------------------------------------------
+
+
+def transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
+    """Start a leadership transfer to a connected validator, or to the one with the longest log if
+    `to` is None.
+
+    No blocks are proposed until the target starts its election or the transfer times out.
+    """
+    heirs = [peer for peer in state.progress if peer in state.connected]
+    if to is None and heirs:
+        to = max(heirs, key=lambda peer: (state.progress[peer].match, -peer))
+    if not state.leads or to not in heirs:
+        return state.trace("transfer-refused", to=to)
+    state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.span_ms
+    state.transfer_told = False
+    return state.trace("transfer", term=state.term, to=to)
+
+
+def hand_over(state: RaftState) -> None:
+    """Send `TimeoutNow` to the transfer target once it has our entire log."""
+    to = state.transfer_to
+    if not state.leads or to is None or state.transfer_told:
+        return
+    progress = state.progress.get(to)
+    if progress is not None and progress.match == state.log.last_height:
+        state.transfer_told = True
+        state.send(TimeoutNow(state.setup.epoch, state.term), to)
+
+
+def take_over(state: RaftState, term: View, now_ms: int) -> None:
+    """Start an election to replace a leader that cannot order a pending transaction, as if it had
+    transferred leadership to us.
+    """
+    if term == state.term and not state.leads and state.may_campaign and not state.barred(now_ms):
+        become_candidate(state, now_ms, transfer=True)
+
+
+def on_timeout_now(state: RaftState, sender: NodeId, said: TimeoutNow, now_ms: int) -> None:
+    """Start an election immediately in response to the leader's `TimeoutNow` message."""
+    if said.epoch != state.setup.epoch or said.term != state.term or sender != state.leader:
+        return
+    if not state.barred(now_ms):
+        become_candidate(state, now_ms, transfer=True)

@@ -1,0 +1,106 @@
+"""Determines from the ledger's `rules` record which AML limits are in force at a block height.
+
+Limits are versioned per asset and tier. Each version has an activation height, and the highest
+activated version is in force. Genesis limits apply from height 0; later versions are added by
+`tallystick.contracts.governance`. The record format is defined in
+`tallystick.network.proofs.governance_records`.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Final
+
+from msgspec import Struct
+
+from tallystick.contracts.aml.rules.fraud_score import R28, ScoreLimit
+from tallystick.contracts.aml.rules.per_payment import R01, R02, FourEyes, PaymentCap
+from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal
+from tallystick.network.proofs.governance_records import (
+    FIRST_LIMITS,
+    FirstLimit,
+    FirstLimits,
+    Limit,
+    ScoreRule,
+    in_force,
+    limits_in,
+)
+from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.genesis import RuleEntry
+
+
+class Limits(Struct, frozen=True, gc=False):
+    """The AML rules in force for one asset and tier."""
+
+    cap: PaymentCap | None = None
+    """The per-payment cap (R01). If None, no payment passes this rule."""
+    rolling: RollingTotal | None = None
+    """The 24-hour limit (R04). If None, no payment passes this rule."""
+    people: FourEyes | None = None
+    """The manual review limit (R02). If None, payments are never held for review."""
+    score: ScoreLimit | None = None
+    """The fraud score rule (R28). If None, fraud scores are ignored."""
+
+
+NO_LIMITS: Final = Limits()
+
+ActiveRules = Mapping[tuple[str, int], Limits]
+"""The rules in force, keyed by (asset code, tier). A missing key means `NO_LIMITS`."""
+
+
+def record_of(rules: Iterable[RuleEntry]) -> bytes:
+    """Encode the AML rules of a genesis document as a `rules` record that applies from height 0."""
+    entries = sorted(
+        (
+            FirstLimit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor)
+            for rule in rules
+        ),
+        key=lambda entry: (entry.rule, entry.asset, entry.tier, entry.version),
+    )
+    return FIRST_LIMITS.encode(FirstLimits(1, tuple(entries)))
+
+
+def active_rules(record: bytes | None, height: int) -> ActiveRules:
+    """Return the AML rules in force at `height`.
+
+    If `record` is None, no rule is configured and every payment is rejected.
+    """
+    heights, _ = _decoded(record)
+    return _since(record, heights[bisect_right(heights, height) - 1])
+
+
+@lru_cache(maxsize=8)
+def _decoded(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
+    """Decode the `rules` record into its activation heights (ascending from 0) and its limits."""
+    try:
+        limits = limits_in(record)
+    except Refused as refused:
+        broken("cannot decode the AML rules record", detail=refused.detail)
+    return sorted({0, *(limit.from_height for limit in limits)}), limits
+
+
+@lru_cache(maxsize=8)
+def _since(record: bytes | None, height: int) -> ActiveRules:
+    """Return the rules in force from `height`, one of the activation heights from `_decoded`."""
+    return rules_of(in_force(_decoded(record)[1], height))
+
+
+def rules_of(limits: Iterable[Limit]) -> ActiveRules:
+    """Group limits by asset and tier. The input has at most one per rule, asset and tier."""
+    caps: dict[tuple[str, int], PaymentCap] = {}
+    totals: dict[tuple[str, int], RollingTotal] = {}
+    people: dict[tuple[str, int], FourEyes] = {}
+    scores: dict[tuple[str, int], ScoreLimit] = {}
+    for limit in limits:
+        if limit.rule == R01:
+            caps[limit.asset, limit.tier] = PaymentCap(limit.version, limit.limit_minor)
+        elif limit.rule == R02:
+            people[limit.asset, limit.tier] = FourEyes(limit.version, limit.limit_minor)
+        elif limit.rule == R04:
+            totals[limit.asset, limit.tier] = RollingTotal(limit.version, limit.limit_minor)
+        elif limit.rule == R28 and (said := ScoreRule.of(limit.limit_minor)) is not None:
+            scores[limit.asset, limit.tier] = ScoreLimit(limit.version, said)
+    return {
+        key: Limits(caps.get(key), totals.get(key), people.get(key), scores.get(key))
+        for key in sorted(caps.keys() | totals.keys() | people.keys() | scores.keys())
+    }

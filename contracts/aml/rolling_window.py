@@ -1,0 +1,93 @@
+"""Tracks how much of an asset an account sent in the last 24 hours, as hourly totals.
+
+The totals are stored in the account record. The current hour is incomplete, so 25 buckets are kept;
+they cover between 24 and 25 hours. The same funds can circulate many times, so a total can exceed
+the supply cap. Totals therefore saturate instead of overflowing.
+
+Only settled payments are counted. The limit is enforced in `tallystick.contracts.aml.rules.rolling_total`.
+"""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+BUCKET_MS = 3_600_000
+"""The length of a bucket: one hour of block time, aligned to the Unix epoch."""
+
+BUCKETS = 25
+"""The number of hourly buckets kept, including the current hour."""
+
+Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
+Sum = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
+
+
+def hour_of(time_ms: int) -> int:
+    """Return the number of whole hours between the Unix epoch and `time_ms`."""
+    return time_ms // BUCKET_MS
+
+
+class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """Hourly totals that one account sent of one asset, in minor units, saturating at 2**63 - 1."""
+
+    hour: Hour
+    """The most recent hour in which a payment settled."""
+    current_minor: Sum
+    """The amount sent during `hour`."""
+    earlier_minor: Sum
+    """The cached sum of `earlier`, which saves adding 24 numbers for each payment."""
+    earlier: Annotated[tuple[tuple[Hour, Sum], ...], Meta(max_length=BUCKETS - 1)] = ()
+    """(hour, amount sent) for each retained earlier hour with a payment, oldest first."""
+
+    def sent_minor(self, hour: int) -> int:
+        """Return the total sent in the 25 hourly buckets that end with `hour`."""
+        total = self.current_minor + self.earlier_minor
+        if hour > self.hour:
+            oldest = hour - BUCKETS + 1
+            total = sum(sent for at, sent in self.earlier if at >= oldest)
+            if self.hour >= oldest:
+                total += self.current_minor
+        if total > AMOUNT_MINOR_MAX:
+            return AMOUNT_MINOR_MAX
+        return total
+
+    def with_payment(self, hour: int, amount_minor: int) -> "Window":
+        """Return a copy of the window that includes a payment settled in `hour`.
+
+        A payment from before the most recent hour is counted in the most recent hour.
+        """
+        if hour <= self.hour:
+            current = self.current_minor + amount_minor
+            if current > AMOUNT_MINOR_MAX:
+                current = AMOUNT_MINOR_MAX
+            return Window(self.hour, current, self.earlier_minor, self.earlier)
+        oldest = hour - BUCKETS + 1
+        remembered = (*self.earlier, (self.hour, self.current_minor))
+        earlier = tuple(bucket for bucket in remembered if bucket[0] >= oldest)
+        return Window(hour, amount_minor, _saturated_sum(earlier), earlier)
+
+    def check(self) -> None:
+        """Raise `Refused(NON_CANONICAL)` if the window's buckets or cached total are
+        inconsistent.
+        """
+        hours = [at for at, _ in self.earlier]
+        oldest = self.hour - BUCKETS + 1
+        if hours != sorted(set(hours)) or (
+            hours and not oldest <= hours[0] <= hours[-1] < self.hour
+        ):
+            raise Refused(
+                RejectReason.NON_CANONICAL,
+                "the AML window's hours are not in ascending order or span more than 25 hours",
+            )
+        if self.earlier_minor != _saturated_sum(self.earlier):
+            raise Refused(
+                RejectReason.NON_CANONICAL,
+                "the AML window's total does not match the sum of its buckets",
+            )
+
+
+def _saturated_sum(buckets: tuple[tuple[int, int], ...]) -> int:
+    return min(AMOUNT_MINOR_MAX, sum(sent for _, sent in buckets))

@@ -1,0 +1,46 @@
+"""AML rule R28, which acts on the fraud score that an approved service assigns to a payment.
+
+The service records the score on the ledger before the payment is ordered (see
+`tallystick.contracts.attestations`). Scores are whole basis points, so every node reads the same
+value. A score can cause a report or a manual review, but never a rejection.
+"""
+
+from typing import Final
+
+from msgspec import Struct
+
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REPORT
+from tallystick.network.proofs.governance_records import SCORE_MAX, ScoreRule
+from tallystick.network.proofs.receipts import Finding
+
+R28: Final = 28
+
+NO_SCORE: Final = SCORE_MAX + 1
+"""The observed value in a finding when the score is missing or has expired."""
+
+
+class ScoreLimit(Struct, frozen=True, gc=False):
+    """One version of the fraud score rule (R28)."""
+
+    version: int
+    rule: ScoreRule
+
+
+def fraud_score(limit: ScoreLimit, score: int | None, people_decide: bool) -> Finding:
+    """Evaluate a payment's fraud score against rule R28.
+
+    The outcome is HOLD if the rule requires a review, REPORT if it only records a high score, and
+    ALLOW otherwise. The headroom is the distance to the threshold in basis points. If
+    `people_decide` is False, the amount is not eligible for review and HOLD becomes REPORT.
+    """
+    rule = limit.rule
+    if score is None:
+        observed, outcome = NO_SCORE, HOLD if rule.none_waits else ALLOW
+    else:
+        observed = min(score, SCORE_MAX)
+        high = HOLD if rule.high_waits else REPORT
+        outcome = high if observed >= rule.high_points else ALLOW
+    if not people_decide:
+        outcome = min(outcome, REPORT)
+    headroom = max(0, rule.high_points - observed)
+    return Finding(R28, limit.version, outcome, observed, rule.high_points, headroom)

@@ -1,0 +1,52 @@
+"""Authorization checks: an account's signature threshold and the privileges of root accounts.
+
+Network-wide roles are in `tallystick.contracts.roles` and reviewers in
+`tallystick.contracts.reviewers`. Signatures are verified cryptographically on admission, in
+`tallystick.node.core`.
+"""
+
+from typing import Final
+
+from tallystick.contracts.state import Account, Asset
+from tallystick.network.wire.transactions import Witness
+
+ROOT_SERIAL: Final = 0
+"""The serial number of a participant's root account."""
+
+ROOT_TIER: Final = 3
+"""The tier of every root account. Participants have passed enhanced due diligence."""
+
+
+def meets(account: Account, witnesses: tuple[Witness, ...]) -> bool:
+    """Return whether exactly `threshold` distinct keys of the account, and no other key, signed.
+
+    An extra signature fails the check just as a missing one does.
+    """
+    threshold = account.threshold
+    if len(witnesses) != threshold:
+        return False
+    if threshold == 1:
+        return witnesses[0].key in account.keys
+    signers = {witness.key for witness in witnesses}
+    return len(signers) == threshold and signers.issubset(account.keys)
+
+
+def may_open_accounts(account: Account) -> bool:
+    """Return whether the account can open accounts for its participant. Only root accounts can."""
+    return account.serial == ROOT_SERIAL
+
+
+def may_replace_keys(account: Account, holder: Account) -> bool:
+    """Return whether `account` may replace the keys of `holder`.
+
+    An account can replace its own keys. A root account can also replace the keys of any account of
+    the same participant, so that a bank can help customers who have lost theirs.
+    """
+    if account.participant != holder.participant:
+        return False
+    return account.serial in (holder.serial, ROOT_SERIAL)
+
+
+def may_issue(account: Account, asset: Asset) -> bool:
+    """Return whether `account` is the root account of the asset's issuer."""
+    return account.serial == ROOT_SERIAL and account.participant == asset.issuer

@@ -1,0 +1,36 @@
+"""Applies the fraud score rule to a `Payment`. A `Transfer` is never scored.
+
+The rule is in `tallystick.contracts.aml.rules.fraud_score`, and scores are recorded by
+`tallystick.contracts.attestations`.
+"""
+
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.aml.rules.fraud_score import ScoreLimit, fraud_score
+from tallystick.contracts.aml.rules.per_payment import FourEyes
+from tallystick.contracts.attestations import attested
+from tallystick.contracts.state import WorkingSet
+from tallystick.network.proofs.receipts import Finding
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Payment, Subject
+
+
+def scored(
+    working: WorkingSet,
+    payment: Payment,
+    limit: ScoreLimit,
+    people: FourEyes | None,
+    findings: tuple[Finding, ...],
+    reason: RejectReason | None,
+) -> tuple[tuple[Finding, ...], RejectReason | None]:
+    """Add the fraud score finding to a payment's findings.
+
+    Returns the findings and the reason to stop the payment, or None as the reason if it may
+    proceed. A score stops a payment only if the review limit `people` covers its amount, so a score
+    never causes a rejection.
+    """
+    record = attested(working, Subject.SCORE, working.taken[payment.account + payment.id])
+    people_decide = people is not None and payment.amount_minor <= people.limit_minor
+    found = fraud_score(limit, None if record is None else record.value, people_decide)
+    if reason is None and found.outcome == HOLD:
+        reason = RejectReason.A_PERSON_DECIDES
+    return (*findings, found), reason

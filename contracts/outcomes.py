@@ -1,0 +1,89 @@
+"""The result of executing one transaction: settled, expired, rejected or held, with a reason.
+
+Results that carry no data are shared constants. `tallystick.contracts.state_machine` turns results into
+receipt outcomes, and `tallystick.contracts.holds` handles reviewers' decisions on held payments.
+"""
+
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from tallystick.network.proofs.expiry_windows import ATTESTS, BYTES_ONLY, TOOK_ID, WAITS
+from tallystick.network.proofs.expiry_windows import ID_TAKEN as FLAG_ID_TAKEN
+from tallystick.network.proofs.receipts import Finding, Status
+from tallystick.network.wire.reason_codes import RejectReason
+
+_SETTLED: Final = int(Status.SETTLED)
+_REJECTED: Final = int(Status.REJECTED)
+_HELD: Final = int(Status.HELD)
+
+
+class Decision(Struct, frozen=True, gc=False):
+    """The result of executing one transaction. Status and reason are integers, ready to encode."""
+
+    status: int
+    reason: int
+    """The `RejectReason` number, or 0 if the transaction settled."""
+    findings: tuple[Finding, ...] = ()
+    """The AML findings. Empty if the rules did not run."""
+    opened: bytes = b""
+    """The id of the newly opened account. Empty for other transaction types."""
+    flag: bytes = TOOK_ID
+    """The flag of the transaction's expiry window entry (see
+    `tallystick.network.proofs.expiry_windows`).
+    """
+
+
+settled: Final = partial(Decision, _SETTLED, 0)
+"""Creates a settled `Decision`, optionally with `findings` and `opened`."""
+
+
+def rejected(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decision:
+    return Decision(_REJECTED, reason.number, findings)
+
+
+def held(reason: RejectReason, findings: tuple[Finding, ...]) -> Decision:
+    """Return the result for a payment that is held for manual review with its funds reserved."""
+    return Decision(_HELD, reason.number, findings, b"", WAITS)
+
+
+def _without_id(reason: RejectReason, flag: bytes) -> Decision:
+    return Decision(_REJECTED, reason.number, (), b"", flag)
+
+
+SETTLED: Final = settled()
+EXPIRED: Final = Decision(int(Status.EXPIRED), RejectReason.SETTLE_BY_PASSED.number)
+ATTESTED: Final = settled(flag=ATTESTS)
+UNKNOWN_ACCOUNT: Final = _without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
+WRONG_KEYS: Final = _without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
+ID_TAKEN: Final = _without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
+UNKNOWN_CREDITOR: Final = rejected(RejectReason.UNKNOWN_CREDITOR)
+UNKNOWN_ASSET: Final = rejected(RejectReason.UNKNOWN_ASSET)
+NOT_ISSUER: Final = rejected(RejectReason.NOT_ISSUER)
+SUPPLY_CAP: Final = rejected(RejectReason.SUPPLY_CAP)
+NOT_PERMITTED: Final = rejected(RejectReason.NOT_PERMITTED)
+SAME_ACCOUNT: Final = rejected(RejectReason.SAME_ACCOUNT)
+UNKNOWN_MEMBER: Final = rejected(RejectReason.UNKNOWN_MEMBER)
+UNKNOWN_SPARE: Final = rejected(RejectReason.UNKNOWN_SPARE)
+MEMBER_ID_USED: Final = rejected(RejectReason.MEMBER_ID_USED)
+MEMBER_KEY_USED: Final = rejected(RejectReason.MEMBER_KEY_USED)
+MEMBER_COUNT: Final = rejected(RejectReason.MEMBER_COUNT)
+EPOCH_CLOSING: Final = rejected(RejectReason.EPOCH_CLOSING)
+UNKNOWN_PARTICIPANT: Final = rejected(RejectReason.UNKNOWN_PARTICIPANT)
+TOO_MANY_SPARES: Final = rejected(RejectReason.TOO_MANY_SPARES)
+BAD_VOTE_KEY: Final = rejected(RejectReason.BAD_VOTE_KEY)
+BAD_CHECKPOINT_KEY: Final = rejected(RejectReason.BAD_CHECKPOINT_KEY)
+TOO_MANY_EPOCHS: Final = rejected(RejectReason.TOO_MANY_EPOCHS)
+STALE: Final = rejected(RejectReason.STALE)
+NOT_WAITING: Final = rejected(RejectReason.NOT_WAITING)
+OWN_PAYMENT: Final = rejected(RejectReason.OWN_PAYMENT)
+SECOND_PERSON: Final = rejected(RejectReason.SECOND_PERSON)
+PAYMENT_DIFFERS: Final = rejected(RejectReason.PAYMENT_DIFFERS)
+NOT_APPROVED: Final = rejected(RejectReason.NOT_APPROVED)
+
+# Protocol upgrade errors. These never appear in a receipt, because a failed upgrade invalidates its
+# block.
+WRONG_LEVEL: Final = rejected(RejectReason.WRONG_LEVEL)
+OTHER_MEANING: Final = rejected(RejectReason.OTHER_MEANING)
+TOO_FEW_READY: Final = rejected(RejectReason.TOO_FEW_READY)

@@ -1,0 +1,210 @@
+"""The table of protocol levels, which describes as data how each level differs from the last.
+
+A running network upgrades one level at a time (see `tallystick.contracts.upgrade`). To change block
+execution, follow `CHANGING.md`.
+
+A block is proposed, validated, executed and costed under the level of its parent state, regardless
+of the release that a node runs. A level that a network has reached never changes; new behaviour
+requires a new level. A level's `meaning` is a digest of its table entry, which includes the final
+hash of its golden history. Two releases that implement a level differently therefore cannot both
+report readiness for it.
+
+Every network starts at level 1, where the ledger has no `level` record.
+"""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+from msgspec.structs import astuple
+
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import Refused, broken
+
+LEVEL_KEY: Final = b"level"
+"""The key of the state record that holds the ledger's protocol level."""
+
+
+class LevelRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The state record that holds the ledger's protocol level."""
+
+    format: Literal[1]
+    level: Annotated[int, Meta(ge=2, lt=2**16)]
+
+
+LEVEL: Final = Codec(LevelRecord, bytes_max=16)
+
+
+class Level(Struct, array_like=True, frozen=True):
+    """The definition of one protocol level. Every field is covered by the level's digest.
+
+    Code must test these fields and never compare level numbers. To introduce a new difference,
+    append a field whose default is the behaviour of the earlier levels, so that their digests stay
+    the same.
+    """
+
+    number: int
+    kinds: tuple[tuple[int, str], ...]
+    """The allowed transaction types, as (number, contract name in `tallystick.contracts.state_machine`).
+
+    `RaiseLevel` is never listed: it is allowed at every level, so that even a faulty level can be
+    upgraded.
+    """
+    records: tuple[tuple[str, int], ...]
+    """The record types that blocks may write, as (key prefix, format version)."""
+    leaf: int
+    """The version of the receipts tree's leaves."""
+    golden: str
+    """The final hash of the level's golden history (`tests/vectors/levels`), in hex.
+
+    It covers every byte that executing the history produces.
+    """
+    aml: int = 1
+    """The version of the AML evaluation (see `tallystick.contracts.aml.evaluation.JUDGEMENTS`)."""
+    limits: tuple[int, ...] = (1, 4)
+    """The AML rules whose limits can be changed."""
+    roles: tuple[str, ...] = ("compliance", "governor", "successor")
+    """The roles that can be assigned."""
+    lapses: bool = False
+    """Whether held payments and attestations expire when their expiry window closes.
+
+    If so, an upgrade block closes no windows, because it runs none of the level's logic.
+    """
+
+
+_FIRST_KINDS: Final = (
+    (1, "open_account"),
+    (2, "issue"),
+    (3, "transfer"),
+    (4, "change_members"),
+    (5, "activate_spare"),
+    (6, "replace_keys"),
+)
+
+LEVELS: Final = {
+    each.number: each
+    for each in (
+        Level(
+            number=1,
+            kinds=_FIRST_KINDS,
+            records=(
+                ("asset", 1),
+                ("members", 1),
+                ("participant", 1),
+                ("rules", 1),
+                ("window", 1),
+                ("windows", 1),
+            ),
+            leaf=1,
+            golden="a47a19795f4e9681bb461ec7ea578f73df1c53641e44ffbc2069de1b449ba6f9",
+        ),
+        Level(
+            number=2,
+            kinds=(*_FIRST_KINDS, (8, "change")),
+            records=(
+                ("asset", 1),
+                ("assets", 1),
+                ("level", 1),
+                ("life", 1),
+                ("members", 2),
+                ("participant", 1),
+                ("role", 1),
+                ("rules", 2),
+                ("tier", 1),
+                ("window", 1),
+                ("windows", 1),
+            ),
+            leaf=2,
+            golden="dc9660ed0d0b6df5ecfe26a5874f2180382d52191795178e4548d74145f5a980",
+        ),
+        Level(
+            number=3,
+            kinds=(
+                *_FIRST_KINDS,
+                (8, "change"),
+                (9, "payment"),
+                (10, "decide"),
+                (11, "attest"),
+                (12, "appoint"),
+            ),
+            records=(
+                ("appointed", 1),
+                ("asset", 1),
+                ("assets", 1),
+                ("attested", 1),
+                ("level", 1),
+                ("life", 1),
+                ("members", 2),
+                ("participant", 1),
+                ("role", 1),
+                ("rules", 2),
+                ("tier", 1),
+                ("waiting", 1),
+                ("window", 1),
+                ("windows", 1),
+            ),
+            leaf=2,
+            golden="2d4492252bbeeb2d61fda2f187046295ae63a47ff42380f9fd759d20ec33cc68",
+            limits=(1, 2, 4, 28),
+            roles=(
+                "compliance",
+                "due-diligence",
+                "governor",
+                "score",
+                "screening",
+                "successor",
+                "travel-rule",
+            ),
+            lapses=True,
+        ),
+    )
+}
+"""All protocol levels that this release supports, by number."""
+
+NEWEST: Final = max(LEVELS)
+
+_MEANING: Final = Tag(b"tallystick/level")
+_LINE: Final = Codec(Level, bytes_max=65_536)
+
+
+def meaning_of(level: Level) -> bytes:
+    """Return the 32-byte digest of a protocol level's definition.
+
+    The upgrade transaction and each validator's readiness statement include this digest.
+    """
+    line = astuple(level)
+    # Omit trailing fields that have their default value. Otherwise adding a field would change the
+    # digest of every level.
+    for default in reversed(level.__struct_defaults__):
+        if line[-1] != default:
+            break
+        line = line[:-1]
+    return _MEANING.hash(_LINE.encode(line))
+
+
+def level_in(record: bytes | None) -> Level:
+    """Return the protocol level stored in a `level` record, or level 1 if `record` is None.
+
+    Raises `InvariantError` if this release does not support the level, because it must not execute
+    the next block.
+    """
+    if record is None:
+        return LEVELS[1]
+    try:
+        number = LEVEL.decode(record).level
+    except Refused as refused:
+        broken("cannot decode the protocol level record", detail=refused.detail)
+    return LEVELS.get(number) or broken(too_new(number))
+
+
+def too_new(number: int) -> str:
+    """Return the error message for a release that is too old for the network's protocol level."""
+    return (
+        f"this network is at protocol level {number}, but this release supports levels up to "
+        f"{NEWEST}: install a newer release. No data is damaged"
+    )
+
+
+def format_of(level: Level, record: str) -> int:
+    """Return the format version in which `level` writes the given record type."""
+    return dict(level.records)[record]

@@ -1,0 +1,194 @@
+"""Encodes a block's transaction outcomes as the leaves of its receipts tree, in block order.
+
+A version 1 leaf contains the AML findings. A version 2 leaf contains only a commitment, and the
+findings are stored separately (see `tallystick.network.proofs.aml_findings`). The protocol level
+(`tallystick.contracts.protocol_levels`) selects the version. The outcomes are computed in
+`tallystick.contracts.state_machine`.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from tallystick.contracts.aml.rules.fraud_score import R28
+from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.state import Account, BlockInput, Ended
+from tallystick.network.proofs.aml_findings import (
+    DAY_S,
+    SHOWN_FINDINGS,
+    Unit,
+    blinds_for,
+    commitments_to,
+)
+from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Cause, Outcome2, Status
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Issue, Payment, Transfer
+from tallystick.network.wire.transactions.codec import NUMBER_OF, body_id
+
+_CAUSE: Final = int(Cause.TRANSACTION)
+_SETTLED: Final = int(Status.SETTLED)
+_MINOR: Final = int(Unit.MINOR)
+_ONE_PAYMENT: Final = _MINOR, 0
+_MEASURES: Final = {R04: (_MINOR, DAY_S), R28: (int(Unit.BASIS_POINTS), 0)}
+"""The unit and look-back period in seconds of each rule.
+
+Rules that are not listed measure a single payment in minor units.
+"""
+
+
+class Leaves(NamedTuple):
+    """A block's encoded outcomes and AML findings."""
+
+    outcomes: list[bytes]
+    """One encoded `Outcome` or `Outcome2` per transaction."""
+    findings: Sequence[bytes]
+    """One encoded `ShownFindings` per transaction, empty if no rule ran. Unused in version 1."""
+
+
+Accounts: TypeAlias = Mapping[bytes, Account | None]
+
+
+def _first(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
+    """Encode a block's outcomes as version 1 leaves, which are always final."""
+    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
+    # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
+    outcomes = [
+        encode(
+            (
+                1,
+                lane,
+                height,
+                index,
+                _CAUSE,
+                checked.body_id,
+                checked.digest,
+                kinds[type(checked.transaction)],
+                checked.transaction.account,
+                checked.transaction.id,
+                decision.status,
+                True,
+                decision.reason,
+                decision.findings,
+                decision.opened,
+            )
+        )
+        for index, (checked, decision) in enumerate(zip(block.transactions, made, strict=True))
+    ]
+    return Leaves(outcomes, ())
+
+
+def _second(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
+    """Encode a block's outcomes as version 2 leaves. A held payment's outcome is not final."""
+    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
+    findings = _findings(block, made, accounts)
+    hashes = commitments_to(findings)
+    outcomes = []
+    for index, (checked, decision) in enumerate(zip(block.transactions, made, strict=True)):
+        transaction = checked.transaction
+        moved: tuple[int, ...] = ()
+        if decision.status == _SETTLED and isinstance(transaction, _MOVES):
+            moved = (transaction.amount_minor,)
+        outcomes.append(
+            encode(
+                (
+                    2,
+                    lane,
+                    height,
+                    index,
+                    _CAUSE,
+                    checked.body_id,
+                    checked.digest,
+                    kinds[type(transaction)],
+                    transaction.account,
+                    transaction.id,
+                    decision.status,
+                    decision.status < _WAITS,
+                    decision.reason,
+                    (),
+                    decision.opened,
+                    moved,
+                    hashes[index] if findings[index] else b"",
+                )
+            )
+        )
+    return Leaves(outcomes, findings)
+
+
+_MOVES: Final = (Transfer, Issue, Payment)
+_WAITS: Final = min(INTERIM)
+
+
+def leaves_of_ended(block: BlockInput, ended: Sequence[Ended]) -> list[bytes]:
+    """Encode the outcomes of the held payments that this block resolved.
+
+    These leaves follow the leaves of the block's own transactions.
+    """
+    begin, kind = len(block.transactions), NUMBER_OF[Payment]
+    return [
+        OUTCOME.encode(
+            Outcome2(
+                version=2,
+                lane=block.lane,
+                height=block.height,
+                index=index,
+                cause=each.cause,
+                body_id=body_id(each.raw),
+                digest=each.digest,
+                kind=kind,
+                account=each.transaction.account,
+                id=each.transaction.id,
+                status=each.status,
+                final=True,
+                reason=each.reason,
+                moved_minor=() if each.reason else (each.transaction.amount_minor,),
+            )
+        )
+        for index, each in enumerate(ended, start=begin)
+    ]
+
+
+def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> list[bytes]:
+    """Return each transaction's blinded and encoded AML findings, or empty bytes if no rule ran."""
+    seeds = [
+        present(
+            accounts[checked.transaction.account],
+            "a transaction has AML findings, but its account does not exist",
+        ).seed
+        + checked.digest
+        if decision.findings
+        else b""
+        for checked, decision in zip(block.transactions, made, strict=True)
+    ]
+    measures, one_payment, encode = _MEASURES, _ONE_PAYMENT, SHOWN_FINDINGS.encode
+    return [
+        encode(
+            (
+                1,
+                blind,
+                [
+                    (
+                        each.rule,
+                        each.version,
+                        each.outcome,
+                        *measures.get(each.rule, one_payment),
+                        each.observed_minor,
+                        each.threshold_minor,
+                        each.headroom_minor,
+                    )
+                    for each in decision.findings
+                ],
+            ),
+        )
+        if decision.findings
+        else b""
+        for blind, decision in zip(blinds_for(seeds), made, strict=True)
+    ]
+
+
+LEAVES: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Leaves]]] = {
+    1: _first,
+    2: _second,
+}
+"""The leaf encoder for each version (`Level.leaf`). It receives the accounts that the block
+read.
+"""

@@ -1,0 +1,249 @@
+"""Records ordered transactions in expiry windows, for replay protection and non-inclusion proofs.
+
+A transaction signed by the account's keys uses up its (account, id). A transaction rejected before
+that point (unknown account, wrong keys, id already used) is consumed by body id only. A third
+party's copy therefore never uses up the id or digest of the authentic transaction.
+
+Each transaction adds one entry to the expiry window that contains its `valid_until` time. While a
+window is open, its record holds a running hash of the entries, updated per block. Once no block can
+add to it, the window is closed, and its record holds the Merkle root of the sorted entries.
+Non-inclusion proofs are verified against that root.
+
+Id retention is defined in `tallystick.contracts.deadlines` and the entry format in
+`tallystick.network.proofs.expiry_windows`. Nodes provide stored entries through `StateReader.consumed`.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from operator import lt
+from typing import Final, NamedTuple
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.state import BlockInput, StateReader, own
+from tallystick.network.proofs.expiry_windows import (
+    ATTESTS,
+    BYTES_ONLY,
+    CLOSED_WINDOW,
+    ENTRY_BYTES,
+    ID_TAKEN,
+    NAME_BYTES,
+    OPEN_WINDOW,
+    TOOK_ID,
+    WAITS,
+    WINDOWS_KEY,
+    WINDOWS_MARK,
+    ClosedWindow,
+    OpenWindow,
+    WindowsMark,
+    next_running,
+    window_key,
+    window_start,
+)
+from tallystick.network.proofs.merkle import Peaks
+from tallystick.network.proofs.receipts import Outcome
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import broken, invariant, present
+from tallystick.network.wire.hashing import leaf_hashes
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+
+WINDOWS_PER_BLOCK_MAX: Final = 64
+"""The maximum number of expiry windows that one block examines. Each costs one record read.
+
+After a one-day outage, closing the one-minute windows takes 23 blocks.
+"""
+
+LAPSING_SHARE: Final = 4
+"""A block may expire one held payment per this many transactions of its capacity.
+
+Expiring a payment costs 30 times as much as hashing its entry.
+"""
+
+_FLAGS: Final = {
+    each.reason: each.flag
+    for each in (outcomes.UNKNOWN_ACCOUNT, outcomes.WRONG_KEYS, outcomes.ID_TAKEN)
+}
+TAKES_NO_ID: Final = frozenset(_FLAGS)
+"""The numbers of the rejection reasons that leave the transaction's id unused."""
+
+
+class Lapsing(NamedTuple):
+    """The information about held payments that is needed to close expiry windows."""
+
+    decided: int
+    """The number of held payments that this block's transactions resolved."""
+    waits: Callable[[bytes], bool]
+    """Returns whether the payment of a window entry flagged `WAITS` is still held."""
+
+
+def flag_of(outcome: Outcome) -> bytes:
+    """Return the flag of a transaction's expiry window entry.
+
+    `outcome` is the outcome from the block that ordered the transaction.
+    """
+    if not outcome.final:
+        return WAITS
+    if outcome.kind == _ATTEST and not outcome.reason:
+        return ATTESTS
+    return _FLAGS.get(outcome.reason, TOOK_ID)
+
+
+def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, bytes], list[bytes]]:
+    """Return a block's expiry window entries and the body ids of transactions that used no id.
+
+    Entries are concatenated per window in block order, keyed by the window's start in milliseconds.
+    """
+    window_ms = block.parameters.window_ms
+    consumed: defaultdict[int, list[bytes]] = defaultdict(list)
+    rejected: list[bytes] = []
+    for checked, decision in zip(block.transactions, made, strict=True):
+        flag = decision.flag
+        if flag in _WITHOUT_ID:
+            rejected.append(checked.body_id)
+        pieces = consumed[checked.transaction.valid_until_ms // window_ms]
+        pieces += (checked.key, checked.digest, flag, checked.body_id)
+    entries = {number * window_ms: b"".join(pieces) for number, pieces in consumed.items()}
+    return entries, rejected
+
+
+def window_records(
+    state: StateReader,
+    block: BlockInput,
+    consumed: Mapping[int, bytes],
+    entries_max: int,
+    lapsing: Lapsing,
+) -> tuple[dict[bytes, bytes], list[bytes]]:
+    """Return the expiry window records that a block changes, and the entries it hashed for closing.
+
+    The records cover windows with new entries, windows that the block closes, and the `WindowsMark`
+    that tracks closing progress. The hashed entries are in window order. `consumed` holds the
+    block's entries as returned by `consume`. `entries_max` limits how many entries the block
+    hashes; 0 closes no window.
+    """
+    mark = present(
+        own(WINDOWS_MARK, state.record(WINDOWS_KEY)), "the expiry window progress record is missing"
+    )
+    current_ms = window_start(block.time_ms, block.parameters.window_ms)
+    records = {}
+    for start_ms, entries in consumed.items():
+        if start_ms < current_ms:
+            broken("a transaction was ordered into a closed expiry window", start_ms=start_ms)
+        key = window_key(start_ms)
+        before = own(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
+        records[key] = OPEN_WINDOW.encode(
+            OpenWindow(
+                before.count + len(entries) // ENTRY_BYTES,
+                before.blocks + 1,
+                next_running(before.running, entries),
+            )
+        )
+    closing = _Closing(state, block, mark, entries_max, lapsing)
+    if entries_max:
+        closing.work()
+    records.update(closing.records)
+    newest_ms = max(mark.newest_ms, *consumed) if consumed else mark.newest_ms
+    moved = WindowsMark(
+        1, closing.oldest_ms, current_ms, newest_ms, closing.peaks.size, closing.peaks.joined()
+    )
+    if moved != mark:
+        records[WINDOWS_KEY] = WINDOWS_MARK.encode(moved)
+    return records, closing.hashed
+
+
+class _Closing:
+    """Closes expiry windows, oldest first, within one block's work budget.
+
+    A block hashes up to as many entries as it can order, so closing keeps up with any load. A
+    window can be closed once the parent block's time is past its end. Entries are hashed in
+    ascending order, so the next block can resume from two values in the `WindowsMark`: the number
+    of entries hashed and the roots of their subtrees.
+    """
+
+    def __init__(
+        self,
+        state: StateReader,
+        block: BlockInput,
+        mark: WindowsMark,
+        entries_max: int,
+        lapsing: Lapsing,
+    ) -> None:
+        self.oldest_ms = mark.oldest_ms
+        self.peaks = Peaks(mark.hashed, mark.peaks)
+        self.records: dict[bytes, bytes] = {}
+        self.hashed: list[bytes] = []
+        self._state = state
+        self._mark = mark
+        self._window_ms = block.parameters.window_ms
+        self._left = entries_max
+        self._waits = lapsing.waits
+        # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
+        # transaction limit.
+        self._lapsing = -(-max(0, entries_max - lapsing.decided) // LAPSING_SHARE)
+
+    def work(self) -> None:
+        """Close expiry windows until the block's budget is used up or none are left."""
+        for _ in range(WINDOWS_PER_BLOCK_MAX):
+            if self.oldest_ms >= self._mark.current_ms:
+                return
+            if self.oldest_ms > self._mark.newest_ms:
+                self.oldest_ms = self._mark.current_ms  # all remaining windows are empty
+                return
+            opened = own(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
+            if opened is not None and not self._closed(opened):
+                return
+            self.oldest_ms += self._window_ms
+
+    def _closed(self, opened: OpenWindow) -> bool:
+        """Hash the oldest window's entries within the budget, and return whether it is now
+        closed.
+        """
+        if not self._left:
+            return False
+        begin = self.peaks.size
+        end = min(opened.count, begin + self._left)
+        # Re-read the last entry already hashed, to check the order across blocks as well.
+        again = min(begin, 1)
+        leaves = self._state.consumed(self.oldest_ms, begin - again, end)
+        invariant(
+            len(leaves) == end - begin + again and all(map(_is_entry, map(len, leaves))),
+            "the stored entries of an expiry window do not match its entry count",
+            start_ms=self.oldest_ms,
+        )
+        ascend = all(map(lt, leaves, leaves[1:]))
+        invariant(
+            ascend,
+            "the entries of an expiry window are not in ascending order",
+            start_ms=self.oldest_ms,
+        )
+        fresh = self._affordable(leaves[again:])
+        self.peaks.extend(leaf_hashes(fresh))
+        self.hashed += fresh
+        self._left -= len(fresh)
+        if begin + len(fresh) < opened.count:
+            return False
+        closed = ClosedWindow(opened.count, self.peaks.root())
+        self.records[window_key(self.oldest_ms)] = CLOSED_WINDOW.encode(closed)
+        self.peaks = Peaks()
+        return True
+
+    def _affordable(self, entries: Sequence[bytes]) -> Sequence[bytes]:
+        """Return the longest prefix of `entries` that stays within the block's limit on
+        expirations.
+
+        Payments that are already resolved do not count. Otherwise closing would fall behind when
+        many payments go through manual review.
+        """
+        for at in [at for at, entry in enumerate(entries) if entry[NAME_BYTES] == _WAITS]:
+            if self._waits(entries[at]):
+                if not self._lapsing:
+                    return entries[:at]
+                self._lapsing -= 1
+        return entries
+
+
+_WITHOUT_ID: Final = (BYTES_ONLY, ID_TAKEN)
+_WAITS: Final = WAITS[0]
+_ATTEST: Final = NUMBER_OF[Attest]
+
+_is_entry = ENTRY_BYTES.__eq__

@@ -1,0 +1,301 @@
+"""Validates a block and executes its transactions in order, using pure integer-only code.
+
+`check_block` determines whether a block is valid on its parent state. `execute_block` gives each
+transaction exactly one outcome and never raises for a bad transaction. The checks run in this
+order: account, keys, id, then the rules of the transaction type. Keys are checked before the id so
+that only the account's key holders can use up its ids. The id is checked before the remaining rules
+because a used id is rejected regardless of content.
+
+Decoding and signature verification happen on admission, in `tallystick.node.core`. Merkle trees and
+roots are in `tallystick.network.proofs`.
+"""
+
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
+from functools import partial
+from typing import Any, Final
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.accounts import open_account, replace_keys
+from tallystick.contracts.attestations import attest
+from tallystick.contracts.authorization import meets
+from tallystick.contracts.deadlines import orderable_until, ordering_fault, reserved_since_ms
+from tallystick.contracts.governance import change
+from tallystick.contracts.holds import decide, lapse, settle_ended, waits_still
+from tallystick.contracts.invariants import (
+    check_consumed_once,
+    check_records,
+    check_supply,
+    check_waiting,
+)
+from tallystick.contracts.issuance import issue
+from tallystick.contracts.membership import activate_spare, change_members
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, level_in
+from tallystick.contracts.receipt_leaves import LEAVES, leaves_of_ended
+from tallystick.contracts.replay_protection import Lapsing, consume, window_records
+from tallystick.contracts.reviewers import appoint
+from tallystick.contracts.state import (
+    Account,
+    BlockInput,
+    BlockResult,
+    CheckedTransaction,
+    StateReader,
+    WorkingSet,
+    level_of,
+)
+from tallystick.contracts.transfers import pay, transfer
+from tallystick.contracts.upgrade import raise_level
+from tallystick.network.wire.errors import broken
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import (
+    ActivateSpare,
+    Appoint,
+    Change,
+    ChangeMembers,
+    Decide,
+    OpenAccount,
+    Payment,
+    RaiseLevel,
+    ReplaceKeys,
+    Transaction,
+    Transfer,
+)
+from tallystick.network.wire.transactions.codec import KIND_OF
+
+WORK_SIGNATURE: Final = 10
+"""The execution cost of verifying one signature (about 40 µs). One cost unit is about 4 µs."""
+WORK_RECORD: Final = 2
+"""The execution cost of reading, updating and hashing one state record."""
+WORK_KEY: Final = 1
+"""The execution cost of parsing one new public key."""
+
+WORK_VOTE_KEYS: Final = 32
+"""The cost of checking one vote key (about 130 µs), in units of `WORK_KEY`."""
+
+WORK_CHECKPOINT_KEY: Final = 750
+"""The cost of verifying a checkpoint key's proof of possession (about 3 ms), in `WORK_KEY` units.
+
+A validator set change is charged once, however many keys it contains. Multiple keys are verified
+only for the governor, and a charge per key would let any sender fill a block with one transaction.
+"""
+
+WORK_LIMITS: Final = 2_000
+"""The cost of updating and reloading a record of 1,000 limits (about 8 ms), in `WORK_KEY` units."""
+
+WORK_PAYMENT_ENDS: Final = 16
+"""The cost of resolving a held payment (about 60 µs), in units of `WORK_KEY`.
+
+This covers reading the payment, moving its funds and writing its outcome.
+"""
+
+Contract = Callable[[WorkingSet, Any, Account], Decision]
+
+_CONTRACTS: Final[dict[str, Contract]] = {
+    "open_account": open_account,
+    "issue": issue,
+    "transfer": transfer,
+    "change_members": change_members,
+    "activate_spare": activate_spare,
+    "replace_keys": replace_keys,
+    "change": change,
+    "payment": pay,
+    "decide": decide,
+    "attest": attest,
+    "appoint": appoint,
+}
+"""The contracts, keyed by their names in the protocol level table."""
+
+
+class _Contracts(dict[type, Contract]):
+    """Maps each transaction type to the contract that executes it."""
+
+    def __missing__(self, kind: type) -> Contract:
+        broken(
+            "the block contains a transaction type that its protocol level does not support",
+            kind=kind.__name__,
+        )
+
+
+_EXECUTED_BY: Final = {
+    number: _Contracts({KIND_OF[kind]: _CONTRACTS[name] for kind, name in level.kinds})
+    for number, level in LEVELS.items()
+}
+"""The contracts of each protocol level, keyed by level number."""
+
+_RAISING: Final = _Contracts({RaiseLevel: raise_level})
+"""The only contract that runs in a protocol upgrade block, at any level."""
+
+
+def kinds_of(level: Level) -> AbstractSet[type]:
+    """Return the transaction types allowed at `level`, excluding `RaiseLevel`, which always is."""
+    return frozenset(_EXECUTED_BY[level.number])
+
+
+def work_of(transaction: Transaction) -> int:
+    """Return the execution cost of a transaction, which depends only on its bytes."""
+    keys = 0 if type(transaction) in _PAYS else _new_keys(transaction)
+    return _work(1, len(transaction.witnesses), keys)
+
+
+def work_of_all(transactions: Sequence[Transaction]) -> int:
+    """Return the total execution cost of `transactions`.
+
+    This is faster than summing `work_of`, because most transactions are payments and add no keys.
+    """
+    signatures = sum([len(each.witnesses) for each in transactions])
+    keys = sum([_new_keys(each) for each in transactions if type(each) not in _PAYS])
+    return _work(len(transactions), signatures, keys)
+
+
+def _work(transactions: int, signatures: int, keys: int) -> int:
+    """Return the execution cost for the given counts. Each transaction is charged for two
+    records.
+    """
+    return WORK_SIGNATURE * signatures + 2 * WORK_RECORD * transactions + WORK_KEY * keys
+
+
+_PAYS: Final = frozenset((Transfer, Payment))
+
+
+def _new_keys(transaction: Transaction) -> int:
+    """Return a transaction's type-specific cost, such as for new keys, in units of `WORK_KEY`."""
+    if isinstance(transaction, OpenAccount | ReplaceKeys):
+        return len(transaction.keys)
+    if isinstance(transaction, ChangeMembers | ActivateSpare):
+        joining = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
+        return WORK_VOTE_KEYS * joining + WORK_CHECKPOINT_KEY * bool(transaction.checkpoint_keys)
+    if isinstance(transaction, RaiseLevel):
+        return WORK_VOTE_KEYS * len(transaction.ready)
+    if isinstance(transaction, Change):
+        single = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
+        return WORK_RECORD * single + WORK_LIMITS * bool(transaction.limits)
+    if isinstance(transaction, Decide):
+        return WORK_PAYMENT_ENDS
+    if isinstance(transaction, Appoint):
+        return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
+    return 0
+
+
+def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
+    """Return the reason why a block is invalid on its parent state, or None if it is valid.
+
+    The possible reasons are BLOCK_TOO_LARGE, WRONG_CHAIN, WRONG_LANE, PAST_DEADLINE,
+    TOO_FAR_DEADLINE, ALREADY_ORDERED and NOT_AT_THIS_LEVEL. A protocol upgrade block can also fail
+    with RAISE_NOT_ALONE or with any reason that rejects the upgrade.
+    """
+    transactions, parameters = block.transactions, block.parameters
+    count = len(transactions)
+    kinds = {type(checked.transaction) for checked in transactions}
+    if RaiseLevel in kinds:
+        return RejectReason.RAISE_NOT_ALONE if count > 1 else _raise_fault(state, block)
+    if not kinds <= _EXECUTED_BY[level_of(state).number].keys():
+        return RejectReason.NOT_AT_THIS_LEVEL
+    if count > parameters.block_transactions_max:
+        return RejectReason.BLOCK_TOO_LARGE
+    # A block with a single transaction is exempt, or an expensive transaction could never be
+    # ordered.
+    work = work_of_all([checked.transaction for checked in transactions])
+    if count > 1 and work > parameters.block_work_max:
+        return RejectReason.BLOCK_TOO_LARGE
+    if len({checked.digest for checked in transactions}) != count:
+        return RejectReason.ALREADY_ORDERED
+    body_ids = {checked.body_id for checked in transactions}
+    if len(body_ids) != count:
+        return RejectReason.ALREADY_ORDERED
+    return _ordering_fault(state, block, body_ids)
+
+
+def _raise_fault(state: StateReader, block: BlockInput) -> RejectReason | None:
+    """Return the reason why the block's protocol upgrade would fail, or None if it would settle."""
+    checked = block.transactions[0]
+    fault = _ordering_fault(state, block, {checked.body_id})
+    if fault is not None:
+        return fault
+    made = _decide(WorkingSet(state, block), checked, _RAISING)
+    return BY_NUMBER[made.reason] if made.reason else None
+
+
+def _ordering_fault(
+    state: StateReader, block: BlockInput, body_ids: AbstractSet[bytes]
+) -> RejectReason | None:
+    """Return the reason for the first transaction that cannot be ordered in this block, or None."""
+    chain, lane, time_ms = block.chain, block.lane, block.time_ms
+    validity_ms = block.parameters.max_validity_ms
+    earliest_ms, latest_ms = orderable_until(time_ms, validity_ms)
+    since_ms = reserved_since_ms(time_ms, block.parameters)
+    taken = state.taken({checked.key for checked in block.transactions}, since_ms)
+    rejected = state.rejected_without_id(body_ids)
+    again = bool(taken or rejected)
+    for checked in block.transactions:
+        transaction = checked.transaction
+        if transaction.chain != chain:
+            return RejectReason.WRONG_CHAIN
+        if transaction.lane != lane:
+            return RejectReason.WRONG_LANE
+        if not earliest_ms <= transaction.valid_until_ms <= latest_ms:
+            return ordering_fault(transaction.valid_until_ms, time_ms, validity_ms)
+        if again and (taken.get(checked.key) == checked.digest or checked.body_id in rejected):
+            return RejectReason.ALREADY_ORDERED
+    return None
+
+
+def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
+    """Execute a block that passed `check_block`, and return its state changes and outcomes.
+
+    The result is deterministic: the same state and block give the same result on every node. Raises
+    only `InvariantError`, which indicates a bug.
+    """
+    working, entries_max = WorkingSet(state, block), block.parameters.block_transactions_max
+    level, contracts = working.level, _EXECUTED_BY[working.level.number]
+    if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
+        # An upgrade block runs no other logic of the current level and has a version 1 receipt.
+        if level.lapses:
+            entries_max = 0
+        level, contracts = LEVELS[1], _RAISING
+    made = [_decide(working, checked, contracts) for checked in block.transactions]
+    consumed, rejected = consume(block, made)
+    lapsing = Lapsing(len(working.ending), partial(waits_still, working))
+    windows, closing = window_records(state, block, consumed, entries_max, lapsing)
+    if level.lapses:
+        lapse(working, closing)
+    ended = settle_ended(working)
+    records = working.records()
+    records.update(windows)
+    leaves = LEAVES[level.leaf](block, made, working.accounts)
+    leaves.outcomes.extend(leaves_of_ended(block, ended))
+    result = BlockResult(
+        accounts=working.changed,
+        records=records,
+        outcomes=leaves.outcomes,
+        findings=leaves.findings,
+        reasons=[decision.reason for decision in made],
+        taken=working.taken,
+        rejected_without_id=rejected,
+        consumed=consumed,
+        next_members=None if working.membership is None else working.membership.voting(),
+        rekeyed=tuple(working.rekeyed),
+        ended=tuple(ended),
+    )
+    check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
+    check_supply(working.versions(), working.issued, check_waiting(state, result))
+    check_consumed_once(result, len(block.transactions))
+    return result
+
+
+def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contracts) -> Decision:
+    """Execute one transaction and return its result.
+
+    The transaction uses up its id if the account's keys signed it and the id is unused.
+    """
+    transaction = checked.transaction
+    payer = working.accounts[transaction.account]
+    if payer is None:
+        return outcomes.UNKNOWN_ACCOUNT
+    if not meets(payer, transaction.witnesses):
+        return outcomes.WRONG_KEYS
+    key, taken = checked.key, working.taken
+    if key in taken or key in working.taken_before:
+        return outcomes.ID_TAKEN
+    taken[key] = checked.digest
+    return contracts[type(transaction)](working, transaction, payer)

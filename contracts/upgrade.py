@@ -1,0 +1,107 @@
+"""The contract that upgrades the ledger to the next protocol level, effective from the next block.
+
+`tallystick.contracts.protocol_levels` defines the levels. An upgrade must be the only transaction in its
+block, and the block is valid only if the upgrade settles on the parent state. Validators on an
+older release halt at that block, so only the governor may cause it.
+
+The transaction carries readiness statements signed by a quorum plus one of the validators. They are
+checked against the block time and the parent's validator set, so every node gets the same result at
+any time. A node's own knowledge of its peers is not used, because every validator must be able to
+vote for an upgrade that is already prepared.
+
+The block runs no other logic of the current level, so even a faulty level can be upgraded.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.deadlines import ready_counts
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.protocol_levels import (
+    LEVEL,
+    LEVEL_KEY,
+    LEVELS,
+    Level,
+    LevelRecord,
+    format_of,
+    meaning_of,
+)
+from tallystick.contracts.roles import governs
+from tallystick.contracts.state import (
+    MEMBERS_KEY,
+    MEMBERSHIP,
+    Account,
+    Membership,
+    WorkingSet,
+    own,
+)
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.keys import verify_vote
+from tallystick.network.wire.transactions import RaiseLevel
+from tallystick.network.wire.vote_signing import ready_message
+
+MORE_THAN_A_QUORUM: Final = 1
+"""How many validators beyond a quorum must be ready for an upgrade, if the set is large enough.
+
+The margin lets the network survive one failure after the upgrade.
+"""
+
+
+def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
+    """Apply the governor's request to upgrade to the next protocol level.
+
+    Rejects with the first that applies of NOT_PERMITTED, WRONG_LEVEL, OTHER_MEANING and
+    TOO_FEW_READY.
+    """
+    now = present(
+        own(MEMBERSHIP, working.state.record(MEMBERS_KEY)), "the ledger has no validator set record"
+    )
+    if not governs(working, wish.account):
+        return outcomes.NOT_PERMITTED
+    level = LEVELS.get(wish.level)
+    if level is None or wish.level != working.level.number + 1:
+        return outcomes.WRONG_LEVEL
+    if wish.meaning != meaning_of(level):
+        return outcomes.OTHER_MEANING
+    if not _enough_ready(working, wish, now):
+        return outcomes.TOO_FEW_READY
+    working.written.update(records_of(level, now))
+    return outcomes.SETTLED
+
+
+def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
+    """Return the state records that an upgrade to `level` writes.
+
+    The validator set is rewritten unchanged in the new level's format. Releases that predate level
+    2 refuse format 2 when they start, join or restore, instead of continuing under the old rules.
+    """
+    members = replace(now, format=format_of(level, "members"))
+    return {
+        LEVEL_KEY: LEVEL.encode(LevelRecord(1, level.number)),
+        MEMBERS_KEY: MEMBERSHIP.encode(members),
+    }
+
+
+def ready_wanted(members: MemberSet) -> int:
+    """Return how many validators must be ready for an upgrade: a quorum plus one, or all if
+    fewer.
+    """
+    return min(len(members), members.quorum + MORE_THAN_A_QUORUM)
+
+
+def _enough_ready(working: WorkingSet, wish: RaiseLevel, now: Membership) -> bool:
+    """Return whether there are enough readiness statements and all are authentic and unexpired."""
+    members = MemberSet.of(now.voting(), working.engine)
+    if len(wish.ready) < ready_wanted(members):
+        return False
+    for ready in wish.ready:
+        key = members.vote_keys.get(ready.member)
+        if key is None or not ready_counts(ready.until_ms, working.time_ms):
+            return False
+        said = ready_message(wish.chain, wish.lane, wish.level, wish.meaning, ready.until_ms)
+        if not verify_vote(key, said, ready.signature):
+            return False
+    return True

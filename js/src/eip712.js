@@ -1,0 +1,113 @@
+// Computes the EIP-712 digest that a payer signs (docs/reference/wire-formats.md, section 4).
+
+import { keccak_256 } from "@noble/hashes/sha3.js";
+
+import { bigEndian, concat, toHex, utf8 } from "./bytes.js";
+
+const COMMON = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
+
+/** The fields of each type, in the order of its type string. */
+const TYPES = fieldsOf({
+  EIP712Domain: "string name,string version,uint256 chainId,bytes32 salt",
+  OpenAccount: `${COMMON},bytes[] keys,uint8 threshold,uint8 tier,bytes16 seed`,
+  Issue: `${COMMON},address creditor,string asset,uint64 amountMinor`,
+  Transfer: `${COMMON},address creditor,string asset,uint64 amountMinor,uint64 settleByMs`,
+  ChangeMembers: `${COMMON},uint16[] leaving,Member[] joining,Spare[] spares,CheckpointKey[] checkpointKeys`,
+  ActivateSpare: `${COMMON},uint16 member,uint16 spare,bytes32 voteKey,bytes32 tlsKeyHash,CheckpointKey[] checkpointKeys`,
+  ReplaceKeys: `${COMMON},address holder,bytes[] keys,uint8 threshold`,
+  RaiseLevel: `${COMMON},uint16 level,bytes32 meaning,Ready[] ready`,
+  Change: `${COMMON},NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles`,
+  Payment: `${COMMON},address creditor,string asset,uint64 amountMinor,uint8 priority,bytes32 request`,
+  Decide: `${COMMON},bytes32 payment,address creditor,string asset,uint64 amountMinor,uint8 verdict`,
+  Attest: `${COMMON},uint16 subject,uint64 value,bytes32 basis`,
+  Appoint: `${COMMON},address[] deciders,TwoAbove[] twoAbove,bytes32 replaces`,
+  Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
+  Spare: "uint16 id,uint32 participant",
+  CheckpointKey: "uint16 member,bytes key,bytes possession",
+  Ready: "uint16 member,uint64 untilMs,bytes signature",
+  NewLimit: "uint8 rule,string asset,uint8 tier,uint64 limitMinor,uint64 fromHeight,bytes32 replaces",
+  NewTier: "address holder,uint8 tier,bytes32 replaces",
+  NewAsset: "string code,uint32 issuer,uint64 supplyCapMinor",
+  NewRole: "string role,address holder,uint64 afterMs,bytes32 replaces",
+  TwoAbove: "string asset,uint64 amountMinor",
+  Badge: "address account,uint32 bank,string name,uint64 untilMs",
+});
+
+export const KIND_TYPES = {
+  OPEN_ACCOUNT: "OpenAccount",
+  ISSUE: "Issue",
+  TRANSFER: "Transfer",
+  CHANGE_MEMBERS: "ChangeMembers",
+  ACTIVATE_SPARE: "ActivateSpare",
+  REPLACE_KEYS: "ReplaceKeys",
+  RAISE_LEVEL: "RaiseLevel",
+  CHANGE: "Change",
+  PAYMENT: "Payment",
+  DECIDE: "Decide",
+  ATTEST: "Attest",
+  APPOINT: "Appoint",
+};
+
+/** Returns the 32-byte domain separator, which binds a signature to one network. */
+export function domainSeparator(chain, genesisHash) {
+  return hashStruct("EIP712Domain", { name: "Tallystick", version: "1", chain_id: chain, salt: genesisHash });
+}
+
+/** Returns a transaction's digest: keccak256(0x1901 ‖ domain separator ‖ hashStruct). */
+export function digestOf(separator, transaction) {
+  const hashed = hashStruct(KIND_TYPES[transaction.kind], transaction);
+  return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashed));
+}
+
+/** Returns the argument of `eth_signTypedData_v4` for a transaction without nested structs. */
+export function typedDataOf({ chain, hash }, transaction) {
+  const primaryType = KIND_TYPES[transaction.kind];
+  const fields = (name) => TYPES[name].map(([type, field]) => ({ name: field, type }));
+  const json = (value) => (value instanceof Uint8Array ? `0x${toHex(value)}` : String(value));
+  const message = TYPES[primaryType].map(([, field]) => [field, json(transaction[snake(field)])]);
+  return {
+    types: { EIP712Domain: fields("EIP712Domain"), [primaryType]: fields(primaryType) },
+    primaryType,
+    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: json(hash) },
+    message: Object.fromEntries(message),
+  };
+}
+
+/**
+ * Returns the digest of a payee credential (`Badge`), which a bank signs to identify an account's
+ * owner.
+ */
+export const hashBadge = (separator, badge) => keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
+
+function hashStruct(name, value) {
+  const words = TYPES[name].map(([type, field]) => wordOf(type, value[snake(field)]));
+  return keccak_256(concat(keccak_256(utf8(typeString(name))), ...words));
+}
+
+/** Encodes one field as a 32-byte word. */
+function wordOf(type, value) {
+  if (type.endsWith("[]")) return keccak_256(concat(...value.map((each) => wordOf(type.slice(0, -2), each))));
+  if (type in TYPES) return hashStruct(type, value);
+  if (type === "string") return keccak_256(utf8(value));
+  if (type === "bytes") return keccak_256(value);
+  if (type === "address") return concat(new Uint8Array(12), value);
+  if (type.startsWith("bytes")) return concat(value, new Uint8Array(32 - value.length));
+  return bigEndian(value, 32);
+}
+
+/**
+ * Returns the EIP-712 type string: the type itself, then the structs that it contains, sorted by
+ * name.
+ */
+function typeString(name) {
+  const inside = new Set(TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES));
+  const line = (each) => `${each}(${TYPES[each].map((field) => field.join(" ")).join(",")})`;
+  return [name, ...Array.from(inside).sort()].map(line).join("");
+}
+
+function fieldsOf(types) {
+  const split = (fields) => fields.split(",").map((field) => field.split(" "));
+  return Object.fromEntries(Object.entries(types).map(([name, fields]) => [name, split(fields)]));
+}
+
+const snake = (name) => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);

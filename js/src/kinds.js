@@ -1,0 +1,89 @@
+// The fields of each transaction kind (docs/reference/wire-formats.md, section 3).
+
+import { U16, U32, U63, bytes, int, list, struct, text } from "./schema.js";
+import { AMOUNT, ASSET, CHAIN, CHECKPOINT_KEY, HASH, KEY, MEMBER, MEMBER_ID, SIGNATURE, SPARE, SUM, TIME } from "./shapes.js";
+
+const READY = struct("Ready", { member: MEMBER_ID, until_ms: TIME, signature: SIGNATURE });
+const NEW_LIMIT = struct("NewLimit", {
+  rule: int(1n, 30n),
+  asset: ASSET,
+  tier: int(0n, 3n),
+  limit_minor: SUM,
+  from_height: U63,
+  replaces: HASH,
+});
+const NEW_TIER = struct("NewTier", { holder: bytes(20), tier: int(0n, 3n), replaces: HASH });
+const NEW_ASSET = struct("NewAsset", { code: ASSET, issuer: U32, supply_cap_minor: AMOUNT });
+const NEW_ROLE = struct("NewRole", {
+  role: text(0, 24, /^[a-z]+(-[a-z]+)*$/),
+  holder: bytes(20),
+  after_ms: TIME,
+  replaces: HASH,
+});
+const WITNESS = struct("Witness", { suite: int(0n, 255n), key: KEY, signature: SIGNATURE });
+const TWO_ABOVE = struct("TwoAbove", { asset: ASSET, amount_minor: SUM });
+const COMMON = { chain: CHAIN, lane: U16, account: bytes(20), id: HASH, valid_until_ms: TIME, payload_root: HASH };
+
+function kind(number, name, own) {
+  return struct(name, { ...COMMON, ...own, witnesses: list(WITNESS, 0, 16) }, number);
+}
+
+export const TRANSACTIONS = {
+  OPEN_ACCOUNT: kind(1, "OpenAccount", {
+    keys: list(KEY, 1, 10),
+    threshold: int(1n, 10n),
+    tier: int(0n, 3n),
+    seed: bytes(16),
+  }),
+  ISSUE: kind(2, "Issue", { creditor: bytes(20), asset: ASSET, amount_minor: AMOUNT }),
+  TRANSFER: kind(3, "Transfer", { creditor: bytes(20), asset: ASSET, amount_minor: AMOUNT, settle_by_ms: TIME }),
+  CHANGE_MEMBERS: kind(4, "ChangeMembers", {
+    leaving: list(MEMBER_ID, 0, 20),
+    joining: list(MEMBER, 0, 20),
+    spares: list(SPARE, 0, 20),
+    checkpoint_keys: list(CHECKPOINT_KEY, 0, 20),
+  }),
+  ACTIVATE_SPARE: kind(5, "ActivateSpare", {
+    member: MEMBER_ID,
+    spare: MEMBER_ID,
+    vote_key: HASH,
+    tls_key_hash: HASH,
+    checkpoint_keys: list(CHECKPOINT_KEY, 0, 1),
+  }),
+  REPLACE_KEYS: kind(6, "ReplaceKeys", {
+    holder: bytes(20),
+    keys: list(KEY, 1, 10),
+    threshold: int(1n, 10n),
+  }),
+  RAISE_LEVEL: kind(7, "RaiseLevel", {
+    level: int(2n, 2n ** 16n - 1n),
+    meaning: HASH,
+    ready: list(READY, 0, 64),
+  }),
+  CHANGE: kind(8, "Change", {
+    limits: list(NEW_LIMIT, 0, 64),
+    tiers: list(NEW_TIER, 0, 20),
+    assets: list(NEW_ASSET, 0, 8),
+    roles: list(NEW_ROLE, 0, 8),
+  }),
+  PAYMENT: kind(9, "Payment", {
+    creditor: bytes(20),
+    asset: ASSET,
+    amount_minor: AMOUNT,
+    priority: int(0n, 2n),
+    request: HASH,
+  }),
+  DECIDE: kind(10, "Decide", {
+    payment: HASH,
+    creditor: bytes(20),
+    asset: ASSET,
+    amount_minor: AMOUNT,
+    verdict: int(1n, 3n),
+  }),
+  ATTEST: kind(11, "Attest", { subject: int(1n, 2n ** 16n - 1n), value: U63, basis: HASH }),
+  APPOINT: kind(12, "Appoint", {
+    deciders: list(bytes(20), 0, 16),
+    two_above: list(TWO_ABOVE, 0, 64),
+    replaces: HASH,
+  }),
+};

@@ -1,0 +1,140 @@
+"""Formats blocks, transactions, receipts and logs as Ethereum JSON, with all required fields.
+
+The ledger has no gas and no bloom filters. Prices and `gasUsed` are 0, and the bloom has all bits
+set so that it never excludes a log.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from tallystick.network.ethereum.erc20 import TRANSFER, Assets, number, padded, transfer_call
+from tallystick.network.ethereum.hex_encoding import address, data, quantity
+from tallystick.network.ethereum.ledger_port import Block, ShownPayment
+
+Document = dict[str, Any]
+
+GAS: Final = 21_000
+"""The gas estimate for every transaction: the minimum that Ethereum libraries accept."""
+GAS_LIMIT: Final = 30_000_000
+NOBODY: Final = bytes(20)
+_BLOOM: Final = data(b"\xff" * 256)
+_ZERO: Final = quantity(0)
+_ZERO_HASH: Final = data(bytes(32))
+_NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
+"""The Keccak-256 of an empty list, as in every Ethereum block without uncles."""
+_NOTHING: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
+"""The root of an empty Ethereum trie.
+
+Clients use it to detect empty blocks, and go-ethereum requires it exactly when a block has no
+transactions.
+"""
+
+
+def block_document(block: Block, transactions: Sequence[object]) -> Document:
+    """Return a block as Ethereum JSON. `transactions` holds hashes or full transaction objects."""
+    root = _ZERO_HASH if transactions else _NOTHING
+    return {
+        "number": quantity(block.height),
+        "hash": data(block.link),
+        "parentHash": data(block.parent_link),
+        "timestamp": quantity(block.time_ms // 1000),
+        "transactions": list(transactions),
+        "baseFeePerGas": _ZERO,
+        "gasLimit": quantity(GAS_LIMIT),
+        "gasUsed": _ZERO,
+        "difficulty": _ZERO,
+        "totalDifficulty": _ZERO,
+        "extraData": "0x",
+        "logsBloom": _BLOOM,
+        "miner": data(NOBODY),
+        "mixHash": _ZERO_HASH,
+        "nonce": data(bytes(8)),
+        "receiptsRoot": root,
+        "stateRoot": _ZERO_HASH,
+        "transactionsRoot": root,
+        "sha3Uncles": _NO_UNCLES,
+        "size": _ZERO,
+        "uncles": [],
+    }
+
+
+def header_document(block: Block) -> Document:
+    """Return a block header as Ethereum JSON, for subscriptions.
+
+    The block's payments are not looked up, so the roots never indicate an empty block. Otherwise
+    clients that skip empty blocks would miss payments.
+    """
+    document = block_document(block, ())
+    return {
+        name: value
+        for name, value in document.items()
+        if name not in ("transactions", "uncles", "size", "totalDifficulty")
+    } | {"receiptsRoot": _ZERO_HASH, "transactionsRoot": _ZERO_HASH}
+
+
+def transaction_document(
+    payment: ShownPayment, assets: Assets, *, pending: bool = False
+) -> Document:
+    """Return a payment as an Ethereum transaction that calls its asset's contract.
+
+    If `pending` is True, the block fields are null.
+    """
+    return {
+        "hash": data(payment.digest),
+        "blockHash": None if pending else data(payment.link),
+        "blockNumber": None if pending else quantity(payment.height),
+        "transactionIndex": None if pending else quantity(payment.index),
+        "from": address(payment.payer),
+        "to": address(assets.contract(payment.asset)),
+        "input": data(transfer_call(payment.payee, payment.amount_minor)),
+        "value": _ZERO,
+        "nonce": _ZERO,
+        "gas": quantity(GAS),
+        "gasPrice": _ZERO,
+        "chainId": quantity(assets.chain),
+        "type": _ZERO,
+        "v": _ZERO,
+        "r": _ZERO,
+        "s": _ZERO,
+    }
+
+
+def receipt_document(payment: ShownPayment, assets: Assets) -> Document:
+    """Return a payment's Ethereum receipt: status 1 with one log if it settled, otherwise status
+    0.
+    """
+    return {
+        "transactionHash": data(payment.digest),
+        "transactionIndex": quantity(payment.index),
+        "blockHash": data(payment.link),
+        "blockNumber": quantity(payment.height),
+        "from": address(payment.payer),
+        "to": address(assets.contract(payment.asset)),
+        "status": quantity(payment.settled),
+        "logs": [log_document(payment, assets)] if payment.settled else [],
+        "logsBloom": _BLOOM,
+        "contractAddress": None,
+        "cumulativeGasUsed": _ZERO,
+        "gasUsed": _ZERO,
+        "effectiveGasPrice": _ZERO,
+        "type": _ZERO,
+    }
+
+
+def log_document(payment: ShownPayment, assets: Assets) -> Document:
+    """Return a payment's ERC-20 `Transfer` log. Its logIndex is the payment's index in the
+    block.
+    """
+    payer = NOBODY if payment.issued else payment.payer
+    return {
+        "address": address(assets.contract(payment.asset)),
+        "topics": [data(TRANSFER), data(padded(payer)), data(padded(payment.payee))],
+        "data": data(number(payment.amount_minor)),
+        "blockNumber": quantity(payment.height),
+        "blockHash": data(payment.link),
+        "blockTimestamp": quantity(payment.time_ms // 1000),
+        "transactionHash": data(payment.digest),
+        "transactionIndex": quantity(payment.index),
+        "logIndex": quantity(payment.index),
+        "removed": False,
+    }

@@ -1,0 +1,125 @@
+"""The interface through which the Ethereum JSON-RPC layer reads the ledger.
+
+The implementation is responsible for access control.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from tallystick.network.ethereum.addresses import Directory, Holder
+from tallystick.network.wire.reason_codes import RejectReason
+
+LOGS_MAX = 10_000
+"""The maximum number of logs in one response."""
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """The hash, parent hash and timestamp of a final block."""
+
+    height: int
+    link: bytes
+    """The block hash, which is also used as the Ethereum block hash."""
+    parent_link: bytes
+    time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ShownPayment:
+    """An ordered transfer or issuance with any outcome. `payer` and `payee` are Ethereum
+    addresses.
+    """
+
+    digest: bytes
+    """The transaction digest, which is used as the Ethereum transaction hash."""
+    height: int
+    index: int
+    link: bytes
+    """The hash of the block that contains the payment."""
+    time_ms: int
+    payer: bytes
+    payee: bytes
+    asset: str
+    amount_minor: int
+    settled: bool
+    issued: bool = False
+    """True for an issuance, which appears as a transfer from the zero address."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """A query for the logs in blocks `first` to `last`. None matches anything, an empty set
+    nothing.
+    """
+
+    first: int
+    last: int
+    assets: frozenset[str] | None = None
+    payers: frozenset[bytes] | None = None
+    """The payers' addresses. The zero address matches issuances."""
+    payees: frozenset[bytes] | None = None
+
+
+class Reads(Directory, Protocol):
+    """A consistent, read-only snapshot of the ledger."""
+
+    @property
+    def height(self) -> int:
+        """The height of the latest block."""
+        ...
+
+    def block(self, which: int | bytes) -> Block | None:
+        """Return the block with the given height or hash, or None."""
+        ...
+
+    def payments_in(self, height: int) -> Sequence[ShownPayment]:
+        """Return the payments of a block that the caller may see, in block order."""
+        ...
+
+    def payment(self, digest: bytes) -> ShownPayment | None:
+        """Return the payment with this digest, or None if it has no final outcome."""
+        ...
+
+    def opened(self, account: bytes) -> tuple[int, int] | None:
+        """Return the height and index of the transaction that opened an account.
+
+        Returns None if there is no such transaction, as for accounts created at genesis.
+        """
+        ...
+
+    def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
+        """Return the encoded `PaymentProofs` for these payment positions and block heights.
+
+        Payments whose receipts the caller may not see are omitted.
+        """
+        ...
+
+    def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
+        """Return the settled payments that match a query, in ledger order.
+
+        Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.
+        """
+        ...
+
+    def reach(self, first: int, last: int) -> int:
+        """Return the highest block in `first` to `last` that `transfers` can always cover from
+        `first`.
+        """
+        ...
+
+    def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
+        """Return an account's balance after block `height`, in minor units."""
+        ...
+
+    def supply_minor(self, asset: str, height: int) -> int:
+        """Return the total issued up to block `height`, in minor units."""
+        ...
+
+    def fault(
+        self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
+    ) -> RejectReason | None:
+        """Return the reason why the ledger would reject this payment now, if the caller may know
+        it.
+        """
+        ...

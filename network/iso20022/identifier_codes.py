@@ -1,0 +1,125 @@
+"""Codes with check digits, and lists of codes that are in use: BIC, LEI, IBAN, countries, currencies.
+
+Sources: ISO 3166-1 (and XK, which banks use for Kosovo), ISO 4217, the IBAN registry that SWIFT keeps for ISO 13616, ISO 7064 (MOD 97-10).
+Each function returns the broken rule, which begins with a verb, or None. Not here: reasons of rejections, such as AM04 (`services.iso.payment_status`).
+"""
+
+import re
+from typing import Final
+
+from tallystick.network.card_numbers import holds_card_number, without_card_numbers
+
+__all__ = [
+    "COUNTRIES", "CURRENCIES", "CURRENCIES_PAST", "bic_fault", "country_fault", "currency_fault", "holds_card_number", "iban_fault", "lei_fault",
+    "mod_97", "without_card_numbers",
+]  # fmt: skip
+
+
+def _listed(words: str) -> frozenset[str]:
+    return frozenset(words.split())
+
+
+COUNTRIES: Final = _listed(
+    """
+    AD AE AF AG AI AL AM AO AQ AR AS AT AU AW AX AZ BA BB BD BE BF BG BH BI BJ BL BM BN BO BQ BR BS BT BV BW BY BZ CA CC CD CF CG CH CI CK CL
+    CM CN CO CR CU CV CW CX CY CZ DE DJ DK DM DO DZ EC EE EG EH ER ES ET FI FJ FK FM FO FR GA GB GD GE GF GG GH GI GL GM GN GP GQ GR GS GT GU
+    GW GY HK HM HN HR HT HU ID IE IL IM IN IO IQ IR IS IT JE JM JO JP KE KG KH KI KM KN KP KR KW KY KZ LA LB LC LI LK LR LS LT LU LV LY MA MC
+    MD ME MF MG MH MK ML MM MN MO MP MQ MR MS MT MU MV MW MX MY MZ NA NC NE NF NG NI NL NO NP NR NU NZ OM PA PE PF PG PH PK PL PM PN PR PS PT
+    PW PY QA RE RO RS RU RW SA SB SC SD SE SG SH SI SJ SK SL SM SN SO SR SS ST SV SX SY SZ TC TD TF TG TH TJ TK TL TM TN TO TR TT TV TW TZ UA
+    UG UM US UY UZ VA VC VE VG VI VN VU WF WS XK YE YT ZA ZM ZW
+    """
+)
+
+CURRENCIES: Final = _listed(
+    """
+    AED AFN ALL AMD AOA ARS AUD AWG AZN BAM BBD BDT BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD CDF CHF CLF CLP CNY COP CRC CUP CVE CZK
+    DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR
+    KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD MMK MNT MOP MRU MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB
+    PEN PGK PHP PKR PLN PYG QAR RON RSD RUB RWF SAR SBD SCR SDG SEK SGD SHP SLE SOS SRD SSP STN SVC SYP SZL THB TJS TMT TND TOP TRY TTD TWD
+    TZS UAH UGX USD UYU UYW UZS VED VES VND VUV WST XAF XCD XCG XOF XPF YER ZAR ZMW ZWG
+    """
+)
+"""Money that payments can be in. Metals, funds and testing codes (XAU, CHE, XTS) are none."""
+
+CURRENCIES_PAST: Final = _listed(
+    """
+    ANG ATS BEF BGN BYR CSD CUC CYP DEM EEK ESP FIM FRF GHC GRD HRK IEP ITL LTL LUF LVL MRO MTL MZM NLG PTE ROL SDD SIT SKK SLL SRG STD TMM
+    TRL VEB VEF ZMK ZWL
+    """
+)
+"""Currencies that ended since 1999: originals of returns and invoices can still be in them."""
+
+_IBANS: Final = {
+    country: structure
+    for structure, countries in {
+        "11n": "NO", "12n": "BE", "14n": "AX DK FI FO GL SD", "16n": "AT BA EE LT MN XK", "17n": "HR",
+        "18n": "CR DE ME RS VA", "15n": "SI", "19n": "AE IL SO TL", "20n": "CZ ES SE SK TN",
+        "21n": "AO CV LY MZ PT ST", "22n": "DZ IR IS", "23n": "BI CF CG CM DJ GA GQ KM MG MR TD", "24n": "HU MA PL",
+        "25n": "EG", "8n12c": "AD", "8n16c": "AL CY", "4a20c": "AZ", "2c22n": "BF BJ ML", "4a6n8c": "BG", "4a14c": "BH",
+        "10n11c2n": "BL FR GF GP MC MF MQ NC PF PM RE TF WF YT", "23n1a1c": "BR", "4c4n16c": "BY", "5n12c": "CH LI",
+        "2a22n": "CI NE SN TG", "4c20n": "DO", "2a12n": "FK", "4a14n": "GB GG IE IM JE", "2a16n": "GE", "4a15c": "GI",
+        "7n16c": "GR", "24c": "GT", "2c19n": "GW", "4a20n": "HN NI SV", "4a15n": "IQ", "1a10n12c": "IT SM",
+        "4a4n18c": "JO YE", "4a22c": "KW", "3n13c": "KZ LU", "4n20c": "LB", "4a24c": "LC", "4a13c": "LV", "20c": "MD",
+        "3n10c2n": "MK", "4a5n18c": "MT", "4a19n3a": "MU", "4a10n": "NL", "3n16c": "OM", "4a16c": "PK RO",
+        "4a21c": "PS QA", "14n15c": "RU", "2n18c": "SA", "4a20n3a": "SC", "6n16c": "TR", "6n19c": "UA", "4a16n": "VG",
+    }.items()
+    for country in countries.split()
+}  # fmt: skip
+"""What follows the check digits, by country: n digits, a capital letters, c letters and digits."""
+
+_CLASSES: Final = {"n": "[0-9]", "a": "[A-Z]", "c": "[A-Za-z0-9]"}
+_IBAN_PATTERNS: Final = {
+    country: re.compile(
+        "".join(f"{_CLASSES[kind]}{{{n}}}" for n, kind in re.findall(r"(\d+)([nac])", structure))
+    )
+    for country, structure in _IBANS.items()
+}
+_IBAN_LENGTHS: Final = {
+    country: 4 + sum(map(int, re.findall(r"\d+", structure)))
+    for country, structure in _IBANS.items()
+}
+
+
+def mod_97(text: str) -> int:
+    """The remainder of ISO 7064 MOD 97-10: letters count 10 to 35. `text` is ASCII letters and digits."""
+    return int("".join(str(int(letter, 36)) for letter in text)) % 97
+
+
+def bic_fault(text: str) -> str | None:
+    """For a text that has a BIC's form."""
+    if text[4:6] not in COUNTRIES:
+        return f"is not a BIC: {text[4:6]} is no country"
+    return None
+
+
+def lei_fault(text: str) -> str | None:
+    """For a text that has an LEI's form."""
+    return None if mod_97(text) == 1 else "is not an LEI: its check digits are wrong (MOD 97)"
+
+
+def iban_fault(text: str) -> str | None:
+    """For a text that has an IBAN's form."""
+    country = text[:2]
+    pattern = _IBAN_PATTERNS.get(country)
+    if pattern is None:
+        return f"is not an IBAN: {country} has none"
+    if len(text) != _IBAN_LENGTHS[country]:
+        return f"is not an IBAN: it has {len(text)} characters, and those of {country} have {_IBAN_LENGTHS[country]}"
+    if not pattern.fullmatch(text, 4):
+        return f"is not an IBAN: it has letters or digits where those of {country} have none"
+    if mod_97(text[4:] + text[:4]) != 1:
+        return "is not an IBAN: its check digits are wrong (MOD 97)"
+    return None
+
+
+def country_fault(text: str) -> str | None:
+    return None if text in COUNTRIES else "is no country of ISO 3166"
+
+
+def currency_fault(code: str, past: bool = False) -> str | None:
+    """`past` allows currencies that have ended."""
+    if code in CURRENCIES or (past and code in CURRENCIES_PAST):
+        return None
+    if code in CURRENCIES_PAST:
+        return "is a currency that has ended"
+    return "is no currency of ISO 4217 that payments can be in"

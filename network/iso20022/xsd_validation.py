@@ -1,0 +1,112 @@
+"""Lets the published schemas judge messages as well, where an operator has them. They are not shipped with this package.
+
+Needs lxml, the extra "iso". Its parser never sees a stranger's file: elements come from our own reader, one by one.
+"""
+
+import re
+from array import array
+from collections.abc import Iterable
+from typing import Any, Final
+
+from lxml import etree
+
+from tallystick.network.iso20022.bounds import FAULTS_MAX
+from tallystick.network.iso20022.errors import Fault, Unreadable
+
+_SAID: Final = re.compile(
+    r"Element '(?:\{[^}]*\})?([^']+)'(?:, attribute '([^']+)')?: (.*)", re.DOTALL
+)
+_XSI_TYPE: Final = "http://www.w3.org/2001/XMLSchema-instance type"
+_NAMESPACE: Final = re.compile(r"\{[^}]*\}")
+
+
+class Schemas:
+    """XML schemas by the namespace of what they describe."""
+
+    def __init__(self, files: Iterable[tuple[str, bytes]]) -> None:
+        """`files` are names and contents. `Unreadable` names one that is no schema, or describes what another one does."""
+        self._schemas: dict[str, Any] = {}
+        parser = etree.XMLParser(resolve_entities=False, no_network=True, load_dtd=False)
+        for name, content in files:
+            try:
+                root = etree.fromstring(content, parser)
+                schema = etree.XMLSchema(root)
+            except (etree.XMLSyntaxError, etree.XMLSchemaParseError) as error:
+                raise Unreadable(f"{name} is not an XML schema: {error}") from None
+            namespace = root.get("targetNamespace", "")
+            if namespace in self._schemas:
+                raise Unreadable(
+                    f"{name} describes {namespace}, as another schema does: keep one of them."
+                )
+            self._schemas[namespace] = schema
+
+    def knows(self, namespace: str) -> bool:
+        return namespace in self._schemas
+
+    def judge(self, namespace: str) -> "Judge | None":
+        """Who judges a message in this namespace; None if there is no schema for it."""
+        schema = self._schemas.get(namespace)
+        return None if schema is None else Judge(schema)
+
+
+class Judge:
+    """Collects the elements of one AppHdr or Document, then says what its schema finds."""
+
+    def __init__(self, schema: Any) -> None:
+        self._schema = schema
+        self._builder = etree.TreeBuilder()
+        self._tags: list[str] = []
+        self._lines = array("L")
+        """The line of each element, in document order. libxml2 stores only 16 bits of a line."""
+
+    def start(self, name: str, attributes: dict[str, str], line: int) -> None:
+        tag = _braced(name)
+        # xsi:type names a type by a namespace prefix, and the parser does not pass prefixes on.
+        kept = {_braced(key): value for key, value in attributes.items() if key != _XSI_TYPE}
+        self._builder.start(tag, kept)
+        self._lines.append(line)
+        self._tags.append(tag)
+
+    def text(self, piece: str) -> None:
+        self._builder.data(piece)
+
+    def end(self) -> None:
+        self._builder.end(self._tags.pop())
+
+    def faults(self) -> list[Fault]:
+        """What the schema finds, once the root has ended."""
+        root = self._builder.close()
+        if self._schema.validate(root):
+            return []
+        errors = [(entry.message, entry.path) for entry in self._schema.error_log]
+        paths = {path for _, path in errors[:FAULTS_MAX] if path}
+        elements = {found[0]: path for path in paths if (found := _elements_at(root, path))}
+        lines = {
+            elements[element]: line
+            for element, line in zip(root.iter(), self._lines, strict=True)
+            if element in elements
+        }
+        return [_fault(message, lines.get(path, self._lines[0])) for message, path in errors]
+
+
+def _elements_at(root: Any, path: str) -> list[Any]:
+    """Return the elements at the XPath of a validation error; none if it cannot be resolved."""
+    try:
+        return list(root.xpath(path, namespaces=root.nsmap))
+    except etree.XPathError:
+        return []
+
+
+def _braced(name: str) -> str:
+    """A name as lxml writes it: {namespace}name."""
+    namespace, _, tag = name.rpartition(" ")
+    return f"{{{namespace}}}{tag}" if namespace else tag
+
+
+def _fault(message: str, line: int) -> Fault:
+    found = _SAID.fullmatch(message)
+    element, said = (found[1], found[3]) if found else ("Document", message)
+    if found and found[2]:
+        element = f"{element}/@{found[2]}"
+    rule = _NAMESPACE.sub("", said).rstrip(". ")
+    return Fault(element, None, f"breaks its schema: {rule}", line, structural=True)

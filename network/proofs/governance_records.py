@@ -1,0 +1,292 @@
+"""The state records for governed settings: AML limits, tiers, roles and reviewers.
+
+Each record stores who signed the change and at which height. A change must include the digest of
+every value that it replaces (`replaced`). The digest covers the height and the transaction that set
+the value, so a value that is modified and then restored gets a new digest, and older changes become
+stale.
+
+Permissions are enforced in `tallystick.contracts.governance`, and limits are applied in
+`tallystick.contracts.aml`.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.state_records import APPOINTED, TIER_KEY
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.transactions import (
+    AssetCode,
+    Bytes20,
+    Change,
+    Height,
+    Subject,
+    TimeMs,
+    TwoAbove,
+)
+
+RULES_KEY: Final = b"rules"
+ASSETS_KEY: Final = b"assets"
+LIFE_KEY: Final = b"life"
+
+LIMITS_MAX: Final = 1_000
+"""The maximum entries in the `rules` record, as in genesis. 64 assets × 4 tiers × 3 rules is
+768.
+"""
+
+SCORE_MAX: Final = 10_000
+"""The highest fraud score, in basis points."""
+SCORES_OFF: Final = SCORE_MAX + 1
+"""The limit value that disables the fraud score rule (R28)."""
+SCORE_WITHIN_MS_MAX: Final = 50
+"""The longest time that rule R28 can make nodes wait for a fraud score."""
+
+GOVERNOR: Final = "governor"
+"""The role that assigns all roles, adds assets, changes validators and upgrades the protocol."""
+COMPLIANCE: Final = "compliance"
+"""The role that sets AML limits and account tiers."""
+SUCCESSOR: Final = "successor"
+"""The role that can take over as governor after a period of governor inactivity."""
+SERVICES: Final = {
+    Subject.SCREENING: "screening",
+    Subject.SCORE: "score",
+    Subject.TRAVEL_RULE: "travel-rule",
+    Subject.DUE_DILIGENCE: "due-diligence",
+}
+"""The role that authorizes attestations for each subject."""
+
+ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR, *SERVICES.values())
+
+_REPLACES: Final = Tag(b"tallystick/replaces")
+
+Account = Annotated[bytes, Meta(max_length=20)]
+"""The account that signed a change. Empty for values from genesis."""
+Id = Annotated[bytes, Meta(max_length=32)]
+"""The id of a change. Together with the account, it identifies the receipt with the signatures."""
+
+
+class FirstLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One version of an AML limit in the genesis format, without a signer."""
+
+    rule: Annotated[int, Meta(ge=1, le=30)]
+    version: Annotated[int, Meta(ge=1, lt=2**32)]
+    from_height: Height
+    asset: AssetCode
+    tier: Annotated[int, Meta(ge=0, le=3)]
+    limit_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
+
+
+class Limit(FirstLimit, frozen=True):
+    """One version of an AML limit, with the account and transaction id that set it."""
+
+    account: Account = b""
+    id: Id = b""
+
+
+class FirstLimits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The `rules` record in its genesis format, used until a limit is first changed."""
+
+    format: Literal[1]
+    entries: Annotated[tuple[FirstLimit, ...], Meta(max_length=LIMITS_MAX)]
+
+
+class LimitsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The `rules` record after the first change, sorted by rule, asset, tier and version."""
+
+    format: Literal[2]
+    entries: Annotated[tuple[Limit, ...], Meta(max_length=LIMITS_MAX)]
+
+
+class ScoreRule(Struct, frozen=True, gc=False):
+    """The settings of the fraud score rule (R28).
+
+    They are packed into the limit's decimal digits as `MMNHSSSSS`, so that they are signed and
+    changed together.
+    """
+
+    high_points: int
+    """`SSSSS`: the threshold in basis points at which a score counts as high."""
+    high_waits: bool = True
+    """`H`: whether a payment with a high score is held for review, or only reported."""
+    none_waits: bool = False
+    """`N`: whether a payment without a score is held for review, or allowed."""
+    within_ms: int = SCORE_WITHIN_MS_MAX
+    """`MM`: how long a node waits for a score. This does not affect block validity."""
+
+    @property
+    def limit(self) -> int:
+        """The settings packed into one integer, as stored in a change and in the `rules` record."""
+        choices = self.within_ms * 100 + self.none_waits * 10 + self.high_waits
+        return choices * 100_000 + self.high_points
+
+    @classmethod
+    def of(cls, limit: int) -> "ScoreRule | None":
+        """Unpack a limit value. Returns None for `SCORES_OFF` and for invalid values."""
+        choices, points = divmod(limit, 100_000)
+        within_ms, none, high = choices // 100, choices // 10 % 10, choices % 10
+        if points > SCORE_MAX or max(none, high) > 1 or within_ms > SCORE_WITHIN_MS_MAX:
+            return None
+        return cls(points, bool(high), bool(none), within_ms)
+
+
+class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The record `tier/` ‖ account, which stores who last changed the account's tier.
+
+    It exists only after a tier change. The effective tier is in the account's own record.
+    """
+
+    format: Literal[1]
+    tier: Annotated[int, Meta(ge=0, le=3)]
+    height: Height
+    account: Account
+    id: Id
+
+
+class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The record `role/` ‖ name, which stores the account that holds the role."""
+
+    format: Literal[1]
+    holder: Bytes20
+    after_ms: TimeMs
+    """For the successor role, how long the governor must be inactive before a takeover. Otherwise
+    0.
+    """
+    height: Height
+    account: Account
+    id: Id
+
+
+class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The record `appointed/` ‖ bank id (u32), which lists the reviewers that the bank
+    appointed.
+    """
+
+    format: Literal[1]
+    deciders: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.DECIDERS_MAX)]
+    two_above: Annotated[tuple[TwoAbove, ...], Meta(max_length=bounds.ASSETS_MAX)]
+    height: Height
+    account: Account
+    id: Id
+
+    def needs_two(self, asset: str, amount_minor: int) -> bool:
+        """Return whether releasing a payment of this asset and amount requires dual approval."""
+        above = {each.asset: each.amount_minor for each in self.two_above}
+        return bool(above) and amount_minor > above.get(asset, 0)
+
+
+class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The `assets` record, which lists the codes of the assets added since genesis, sorted."""
+
+    format: Literal[1]
+    codes: Annotated[tuple[AssetCode, ...], Meta(max_length=bounds.ASSETS_MAX)]
+
+
+class LifeRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The `life` record, which stores the block time of the governor's most recent activity."""
+
+    format: Literal[1]
+    time_ms: TimeMs
+
+
+FIRST_LIMITS: Final = Codec(FirstLimits, bytes_max=65_536)
+LIMITS: Final = Codec(LimitsRecord, bytes_max=131_072)
+"""The codec for the `rules` record. An entry has at most 110 bytes."""
+TIER: Final = Codec(TierRecord, bytes_max=128)
+ROLE: Final = Codec(RoleRecord, bytes_max=128)
+APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
+ASSETS: Final = Codec(AssetsRecord, bytes_max=1_024)
+LIFE: Final = Codec(LifeRecord, bytes_max=16)
+
+
+def tier_key(account: bytes) -> bytes:
+    return TIER_KEY + account
+
+
+def role_key(role: str) -> bytes:
+    return b"role/" + role.encode("ascii")
+
+
+def appointment_key(participant: int) -> bytes:
+    """Return the state key of a bank's reviewer appointment."""
+    return APPOINTED + participant.to_bytes(4, "big")
+
+
+def limits_in(record: bytes | None) -> tuple[Limit, ...]:
+    """Decode a `rules` record in either format. None gives no limits; invalid bytes raise
+    `Refused`.
+    """
+    if record is None:
+        return ()
+    if record[1:2] == b"\x02":
+        return LIMITS.decode(record).entries
+    return tuple(Limit(*_fields(each)) for each in FIRST_LIMITS.decode(record).entries)
+
+
+def _fields(entry: FirstLimit) -> tuple[int, int, int, str, int, int]:
+    return entry.rule, entry.version, entry.from_height, entry.asset, entry.tier, entry.limit_minor
+
+
+def latest(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
+    """Return the newest version of each limit by (rule, asset, tier), even if not yet in force."""
+    return {
+        (each.rule, each.asset, each.tier): each
+        for each in sorted(limits, key=lambda each: each.version)
+    }
+
+
+def in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
+    """Return the limits in force at `height`: the newest activated version of each."""
+    return tuple(latest(each for each in limits if each.from_height <= height).values())
+
+
+def limits_after(limits: Iterable[Limit], change: Change, height: int) -> tuple[Limit, ...]:
+    """Apply a change that settled at `height`, and return the resulting limits in record order.
+
+    Versions that can never be in force again are dropped.
+    """
+    limits = tuple(limits)
+    now, fresh = latest(limits), []
+    for each in change.limits:
+        before = now.get((each.rule, each.asset, each.tier))
+        version = 1 if before is None else before.version + 1
+        from_height = max(each.from_height, height + 1)
+        place = each.rule, version, from_height, each.asset, each.tier, each.limit_minor
+        fresh.append(Limit(*place, change.account, change.id))
+    newest_first = sorted((*limits, *fresh), key=_place, reverse=True)
+    return tuple(_without_past(newest_first, height + 1))[::-1]
+
+
+def _place(limit: Limit) -> tuple[int, str, int, int]:
+    return limit.rule, limit.asset, limit.tier, limit.version
+
+
+def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
+    """Yield the limits that are in force at or after `next_height`. Input is newest version
+    first.
+    """
+    of, earliest = None, 0
+    for each in limits:
+        begins = max(each.from_height, next_height)
+        if (each.rule, each.asset, each.tier) != of or begins < earliest:
+            yield each
+            of, earliest = (each.rule, each.asset, each.tier), begins
+
+
+def replaced(value: Limit | TierRecord | RoleRecord | AppointmentRecord | None) -> bytes:
+    """Return the 32-byte digest that a change must include to replace `value`, or zeros for
+    None.
+    """
+    if value is None:
+        return ZERO
+    return _REPLACES.hash(_CODECS[type(value)].encode(value))
+
+
+_CODECS: Final[dict[type, Codec[Any]]] = {
+    Limit: Codec(Limit, bytes_max=128),
+    TierRecord: TIER,
+    RoleRecord: ROLE,
+    AppointmentRecord: APPOINTMENT,
+}

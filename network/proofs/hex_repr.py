@@ -1,0 +1,44 @@
+"""A compact `repr` for proofs, with bytes shown as hex and long values truncated.
+
+File formats are in `tallystick.network.proofs.json_format`, and end-user output is in
+`tallystick.wallet.cli`.
+"""
+
+from typing import Final
+
+from msgspec import Struct
+
+BYTES_SHOWN: Final = 64
+"""The longest byte string shown in full. Keys and signatures fit, but transactions do not."""
+
+ITEMS_SHOWN: Final = 8
+"""The maximum number of tuple items shown."""
+
+
+def readable(value: object) -> str:
+    """Return the `repr` of a dataclass or struct, with bytes shown as hex."""
+    said = ", ".join(f"{name}={shown(getattr(value, name))}" for name in _fields(value))
+    return f"{type(value).__name__}({said})"
+
+
+def shown(value: object) -> str:
+    """Format one field value for a `repr`, with bytes as hex and long values truncated."""
+    if isinstance(value, bytes):
+        whole = len(value) <= BYTES_SHOWN
+        return value.hex() if whole else f"{value[:8].hex()}… ({len(value)} bytes)"
+    if isinstance(value, tuple):
+        items = [shown(each) for each in value[:ITEMS_SHOWN]]
+        more = [f"… ({len(value)} in all)"] if len(value) > ITEMS_SHOWN else []
+        return f"({', '.join(items + more)})"
+    if isinstance(value, Struct) and type(value).__repr__ is Struct.__repr__:
+        return readable(value)
+    return repr(value)
+
+
+def _fields(value: object) -> tuple[str, ...]:
+    """Return the names of the struct or dataclass fields that belong in its `repr`."""
+    names: tuple[str, ...] = getattr(value, "__struct_fields__", ())
+    if names:
+        return names
+    fields = getattr(value, "__dataclass_fields__", {})
+    return tuple(name for name, field in fields.items() if field.repr)

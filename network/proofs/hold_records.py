@@ -1,0 +1,74 @@
+"""The state records for held payments and attestations.
+
+A held payment's key starts with the payer's bank, so a bank's reviewers find only their own cases.
+Reviewers are listed in
+`tallystick.network.proofs.governance_records.AppointmentRecord`, and their decisions are applied in `tallystick.contracts.holds`.
+"""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import U64
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.transactions import Amount, Bytes20, Bytes32, KeyBytes, TimeMs
+
+WAITING: Final = b"waiting/"
+ATTESTED: Final = b"attested/"
+
+
+class LetGo(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The first approval of a payment under dual approval: the reviewer's account and signing
+    keys.
+    """
+
+    account: Bytes20
+    keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
+
+
+class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The state record of a held payment, which is deleted when the payment is resolved.
+
+    Its key is `hold_records/` ‖ payer's bank (u32) ‖ digest.
+    """
+
+    format: Literal[1]
+    status: Annotated[int, Meta(ge=4, le=5)]
+    reason: Annotated[int, Meta(ge=100, lt=65536)]
+    """The `RejectReason` number that explains the hold."""
+    held_minor: Amount
+    """The amount reserved from the payer's balance."""
+    payment: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
+    """The encoded payment, including its signatures."""
+    let_go: Annotated[tuple[LetGo, ...], Meta(max_length=1)] = ()
+
+
+class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The state record of a service's attestation about a payment, deleted some time after
+    `until_ms`.
+
+    Its key is `attested/` ‖ service's account ‖ payment digest.
+    """
+
+    format: Literal[1]
+    subject: Annotated[int, Meta(ge=1, lt=2**16)]
+    value: U64
+    basis: Bytes32
+    until_ms: TimeMs
+
+
+WAITING_RECORD: Final = Codec(WaitingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 1_024)
+ATTESTED_RECORD: Final = Codec(AttestedRecord, bytes_max=128)
+
+
+def waiting_key(participant: int, digest: bytes) -> bytes:
+    """Return the state key of a held payment. `participant` is the payer's bank."""
+    return WAITING + participant.to_bytes(4, "big") + digest
+
+
+def attested_key(service: bytes, digest: bytes) -> bytes:
+    """Return the state key of an attestation, given the service's account and the payment's
+    digest.
+    """
+    return ATTESTED + service + digest

@@ -1,0 +1,200 @@
+"""The block hash history as static files that any web server can serve (C2SP tlog-tiles).
+
+A level 0 tile has 256 leaf hashes, and a higher tile has the roots of 256 full tiles below it.
+Entry bundles hold the block hashes themselves. Full tiles never change and can be cached
+indefinitely. The rightmost tiles are partial, and their names include their width.
+
+Tiles are untrusted: data is accepted only if it hashes to a checkpoint's root. The caller provides
+file or HTTP access.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from tallystick.network.proofs.merkle import (
+    Log,
+    Proving,
+    leaf_hash,
+    root_of,
+    verify_consistency,
+    verify_inclusion,
+)
+from tallystick.network.proofs.signed_notes import LogHead
+from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.reason_codes import RejectReason
+
+WIDTH: Final = 256
+"""The number of hashes in a full tile."""
+
+HASH_BYTES: Final = 32
+LINK_BYTES: Final = 32
+ENTRY_BYTES: Final = 2 + LINK_BYTES
+"""The size of a bundle entry: a 2-byte length followed by a block hash."""
+
+Fetch = Callable[[str], bytes]
+"""A function that returns the file at a path in the log. May raise `Refused` or
+`OperationalError`.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Tile:
+    """The coordinates of a tile of hashes or, if `level` is None, of an entry bundle."""
+
+    level: int | None
+    index: int
+    width: int
+
+    @property
+    def full(self) -> bool:
+        return self.width == WIDTH
+
+    @property
+    def length_bytes(self) -> int:
+        """The size of the tile's content in bytes."""
+        return self.width * (ENTRY_BYTES if self.level is None else HASH_BYTES)
+
+    @property
+    def path(self) -> str:
+        """The tile's path relative to the log's prefix."""
+        level = "entries" if self.level is None else str(self.level)
+        partial = "" if self.full else f".p/{self.width}"
+        return f"tile/{level}/{index_path(self.index)}{partial}"
+
+    def content(self, log: Log, links: Sequence[bytes]) -> bytes:
+        """Return the tile's bytes from a log that covers it. `links` holds all of the log's block
+        hashes.
+        """
+        start = self.index * WIDTH
+        if self.level is not None:
+            return log.nodes(8 * self.level, start, self.width)
+        bundle = links[start : start + self.width]
+        invariant(
+            len(bundle) == self.width,
+            "block hashes are missing for an entry bundle",
+            index=self.index,
+        )
+        return b"".join(len(link).to_bytes(2, "big") + link for link in bundle)
+
+
+def index_path(index: int) -> str:
+    """Format a tile index as a path, for example 1234067 as x001/x234/067."""
+    parts = [f"{index % 1000:03}"]
+    while index := index // 1000:
+        parts.append(f"x{index % 1000:03}")
+    return "/".join(reversed(parts))
+
+
+def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
+    """Yield the tiles of a log with `size` leaves, except those already full at `since` leaves."""
+    level, count, had = 0, size, since
+    while count:
+        full, rest = divmod(count, WIDTH)
+        levels: tuple[int | None, ...] = (0, None) if level == 0 else (level,)
+        for each in levels:
+            for index in range(had // WIDTH, full):
+                yield Tile(each, index, WIDTH)
+            if rest:
+                yield Tile(each, full, rest)
+        level, count, had = level + 1, full, had // WIDTH
+
+
+class TileLog(Proving):
+    """A Merkle log read from untrusted tiles. Verify its proofs against a checkpoint's root."""
+
+    __slots__ = ("_fetch", "_tiles")
+
+    def __init__(self, fetch: Fetch, size: int) -> None:
+        self.size = size
+        self._fetch = fetch
+        self._tiles: dict[Tile, bytes] = {}
+
+    def _node(self, depth: int, position: int) -> bytes:
+        level, inside = divmod(depth, 8)
+        first = position << inside
+        tile = self._tile_at(level, first // WIDTH)
+        at, count = first % WIDTH, 1 << inside
+        hashes = self._content(tile)
+        return root_of([hashes[32 * each : 32 * each + 32] for each in range(at, at + count)])
+
+    def link(self, height: int) -> bytes:
+        """Return the unverified block hash at `height` from the entry bundles."""
+        invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
+        index, at = divmod(height, WIDTH)
+        tile = Tile(None, index, min(WIDTH, self.size - index * WIDTH))
+        bundle = self._content(tile)
+        entry = bundle[at * ENTRY_BYTES : (at + 1) * ENTRY_BYTES]
+        if entry[:2] != LINK_BYTES.to_bytes(2, "big"):
+            raise Refused(
+                RejectReason.BAD_PROOF, f"{tile.path} contains an entry that is not a block hash"
+            )
+        return entry[2:]
+
+    def _tile_at(self, level: int, index: int) -> Tile:
+        count = self.size >> 8 * level
+        return Tile(level, index, min(WIDTH, count - index * WIDTH))
+
+    def _content(self, tile: Tile) -> bytes:
+        known = self._tiles.get(tile)
+        if known is None:
+            known = self._tiles[tile] = self._fetched(tile)
+        return known
+
+    def _fetched(self, tile: Tile) -> bytes:
+        """Fetch a tile, falling back to the full tile that may have replaced a partial one.
+
+        See "Partial Tiles" in the tlog-tiles specification.
+        """
+        try:
+            content = self._fetch(tile.path)
+        except Refused:
+            if tile.full:
+                raise
+            content = self._of_full(tile)
+            if not content:
+                raise
+        if len(content) != tile.length_bytes:
+            raise Refused(RejectReason.BAD_PROOF, f"{tile.path} has the wrong length for this tile")
+        return content
+
+    def _of_full(self, tile: Tile) -> bytes:
+        """Return a partial tile's content from the full tile, or empty bytes if that is
+        unavailable.
+        """
+        full = replace(tile, width=WIDTH)
+        try:
+            content = self._fetch(full.path)
+        except Refused:
+            return b""
+        return content[: tile.length_bytes] if len(content) == full.length_bytes else b""
+
+
+def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
+    """Return the block hash at `height`, verified against `head`, or raise `Refused(BAD_PROOF)`."""
+    if not 0 <= height < head.size:
+        raise Refused(RejectReason.BAD_PROOF, f"the log ends at height {head.size - 1}")
+    log = TileLog(fetch, head.size)
+    link, path = log.link(height), log.path(height, head.size)
+    if not verify_inclusion(leaf_hash(link), height, head.size, path, head.root):
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            f"the tiles for height {height} do not match the checkpoint's root",
+        )
+    return link
+
+
+def prove_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
+    """Raise `Refused(BAD_PROOF)` unless the tiles prove that `older` is a prefix of `newer`."""
+    if older.origin != newer.origin:
+        raise Refused(RejectReason.BAD_PROOF, "the checkpoints belong to different logs")
+    if not 1 <= older.size <= newer.size:
+        raise Refused(
+            RejectReason.BAD_PROOF, "the older checkpoint is empty or larger than the newer one"
+        )
+    proof = TileLog(fetch, newer.size).consistency(older.size, newer.size)
+    if not verify_consistency(older.size, newer.size, older.root, newer.root, proof):
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            "the checkpoints are inconsistent: the newer log does not extend the older one",
+        )

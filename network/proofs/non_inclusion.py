@@ -1,0 +1,246 @@
+"""Non-inclusion proofs, which show that a transaction was never ordered and never can be.
+
+The digest covers the deadline, so the transaction can only have been ordered into that deadline's
+expiry window. The `WindowsMark` in a certified state shows that the window is closed. The window's
+record commits to a sorted Merkle tree of its entries, and two adjacent entries show that the digest
+is not between them. Entries for copies that the account's keys did not sign sort before that
+position, so they can neither pass for the transaction nor prevent the proof.
+
+The file format is in `tallystick.network.proofs.json_format`, and the entry format in
+`tallystick.network.proofs.expiry_windows`.
+"""
+
+from hashlib import sha256
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.expiry_windows import (
+    AUTHORISED,
+    CLOSED_WINDOW,
+    ENTRY_BYTES,
+    NAME_BYTES,
+    WINDOWS_KEY,
+    WINDOWS_MARK,
+    ClosedWindow,
+    WindowsMark,
+    window_key,
+    window_start,
+)
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
+from tallystick.network.proofs.receipts import BlockProof, Path
+from tallystick.network.proofs.state_proof import StateProof, verify_state
+from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
+from tallystick.network.proofs.verification_result import (
+    EXIT_NOT_VERIFIED,
+    Check,
+    Verdict,
+    expect,
+    run,
+    well_formed,
+)
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import U64, Hash
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.field_checks import field_fault
+
+_VERSION: Final = 1
+
+
+class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """An entry of a closed expiry window, with its index and Merkle path."""
+
+    index: U64
+    entry: Annotated[bytes, Meta(min_length=ENTRY_BYTES, max_length=ENTRY_BYTES)]
+    path: Path
+
+
+class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The part of a non-inclusion proof that a node supplies: an expiry window at a certified
+    block.
+    """
+
+    mark: WindowsMark
+    mark_proof: StateProof
+    window: ClosedWindow | None
+    """The closed window, or None if it never had any entries."""
+    window_proof: StateProof
+    """The state proof that the window's record exists or, if `window` is None, that it does not."""
+    before: Neighbour | None
+    """The entry just before the digest's position, or None if there is none."""
+    after: Neighbour | None
+    """The entry just after the digest's position, or None if there is none."""
+    block: BlockProof
+
+    __repr__ = readable
+
+
+class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A non-inclusion proof: evidence that a transaction was never ordered and no longer can be.
+
+    Verify it with `verify_absence`.
+
+    Attributes:
+        version: The format version.
+        digest: The 32-byte digest of the transaction.
+        proof: The expiry window and the certified block that prove the claim.
+    """
+
+    version: Annotated[int, Meta(ge=1, lt=2**16)]
+    transaction: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
+    """The encoded transaction without signatures. Its deadline determines the expiry window."""
+    digest: Hash
+    proof: AbsenceProof
+
+    def __repr__(self) -> str:
+        """Return a short summary. Use `absence_to_bytes` for the full proof."""
+        return f"Absence(digest={self.digest.hex()}, height={self.proof.block.header.height})"
+
+
+ABSENCE_PROOF = Codec(AbsenceProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
+ABSENCE = Codec(Absence, bytes_max=bounds.RECEIPT_BYTES_MAX)
+
+
+def sought(account: bytes, id_: bytes, digest: bytes) -> bytes:
+    """Return the smallest window entry that the authorized transaction could have.
+
+    Entries for copies that the account's keys did not sign sort before it.
+    """
+    return account + id_ + digest + AUTHORISED
+
+
+def verify_absence(absence: Absence, genesis: Genesis) -> Verdict:
+    """Verify a non-inclusion proof offline, trusting only the genesis document.
+
+    Args:
+        absence: The proof to verify.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the transaction was never ordered and never can be.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
+    return check_absence(Verifier(genesis), absence)
+
+
+def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
+    """Like `verify_absence`, but with an existing `Verifier` that may have the block cached."""
+    checks = run([("form", lambda: well_formed(ABSENCE, absence))])
+    if not checks[-1].ok:
+        return Verdict(False, EXIT_NOT_VERIFIED, checks)
+    verdict = verifier.block(absence.proof.block)
+    checks = verdict.checks
+    if verdict.ok:
+        checks += _about(verifier, absence)
+    if not checks[-1].ok:
+        return Verdict(False, EXIT_NOT_VERIFIED, checks)
+    assurance, height, time_ms = verdict.assurance, verdict.height, verdict.time_ms
+    return Verdict(True, verdict.exit_code, checks, assurance, height, time_ms)
+
+
+def _about(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
+    try:
+        transaction = decode(absence.transaction)
+    except Refused as refusal:
+        return (Check("transaction", False, refusal.detail),)
+    proof = absence.proof
+    root, window_ms = proof.block.result.state_root, verifier.genesis.parameters.window_ms
+    start_ms = window_start(transaction.valid_until_ms, window_ms)
+    place = sought(transaction.account, transaction.id, absence.digest)
+    return run(
+        [
+            ("transaction", lambda: _this_network(verifier, absence, transaction)),
+            ("identity", lambda: _identity(verifier, absence, transaction)),
+            ("closed", lambda: _closed(proof, root, start_ms)),
+            ("window", lambda: _window(proof, root, start_ms)),
+            ("absent", lambda: _absent(proof, place)),
+        ]
+    )
+
+
+def _this_network(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+    expect(
+        absence.version == _VERSION,
+        f"non-inclusion proof version {absence.version} is not supported",
+    )
+    expect(transaction.chain == verifier.chain, "the transaction is for another network")
+    expect(transaction.lane == verifier.genesis.lane, "the transaction is for another lane")
+    expect(
+        not transaction.witnesses,
+        "the transaction in a non-inclusion proof must not contain signatures",
+    )
+    fault = field_fault(transaction)
+    expect(fault is None, fault or "")
+    return "the transaction's bytes are canonical and for this network"
+
+
+def _identity(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+    digest = verifier.digest(transaction)
+    expect(digest == absence.digest, "the proof's digest does not match its transaction")
+    until_ms = transaction.valid_until_ms
+    return (
+        f"digest {digest.hex()} covers the deadline, so the transaction could be ordered only "
+        f"until {until_ms}"
+    )
+
+
+def _closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
+    value = WINDOWS_MARK.encode(proof.mark)
+    held = _holds(root, WINDOWS_KEY, value, proof.mark_proof)
+    expect(held, "the proof of the closed expiry windows does not match the state root")
+    oldest_ms = proof.mark.oldest_ms
+    expect(start_ms < oldest_ms, "the deadline's expiry window was not closed yet")
+    return (
+        f"all expiry windows before {oldest_ms} are closed, including the deadline's, which starts "
+        f"at {start_ms}"
+    )
+
+
+def _window(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
+    value = None if proof.window is None else CLOSED_WINDOW.encode(proof.window)
+    held = _holds(root, window_key(start_ms), value, proof.window_proof)
+    expect(held, "the proof of the expiry window's record does not match the state root")
+    if proof.window is None:
+        return "the expiry window has no record, so no transaction was ordered in it"
+    return (
+        f"the expiry window has {proof.window.count} entries under root {proof.window.root.hex()}"
+    )
+
+
+def _absent(proof: AbsenceProof, place: bytes) -> str:
+    window, before, after = proof.window, proof.before, proof.after
+    if window is None:
+        expect(
+            before is None and after is None, "the proof lists entries for an empty expiry window"
+        )
+        return "the expiry window is empty and closed"
+    first = 0 if before is None else before.index + 1
+    last = window.count if after is None else after.index
+    expect(first == last, "the two neighbouring entries are not adjacent")
+    for neighbour in (before, after):
+        if neighbour is not None:
+            leaf = leaf_hash(neighbour.entry)
+            stands = verify_inclusion(
+                leaf, neighbour.index, window.count, neighbour.path, window.root
+            )
+            expect(stands, "the Merkle path of a neighbouring entry is invalid")
+    below = before is None or before.entry < place
+    above = after is None or after.entry[:NAME_BYTES] > place[:NAME_BYTES]
+    expect(below and above, "the digest does not sort between the two neighbouring entries")
+    return (
+        f"the digest is absent: it would sort between entries {first - 1} and {last} of "
+        f"{window.count}"
+    )
+
+
+def _holds(root: bytes, key: bytes, value: bytes | None, proof: StateProof) -> bool:
+    leaf = None if value is None else state_leaf(key, value)
+    return verify_state(root, sha256(key).digest(), leaf, proof)

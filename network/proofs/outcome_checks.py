@@ -1,0 +1,171 @@
+"""The final check of a receipt: whether its outcome is consistent and matches its transaction.
+
+The checks cover outcome versions 1 and 2 and the findings commitment. A version 2 outcome may use a
+transaction type, reason or cause from a later release. In that case, only the known parts are
+checked, the rest is left to the validators that signed it, and the message says so. The quorum's
+signatures are verified in `tallystick.network.proofs.verifier`.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from tallystick.network.proofs.aml_findings import Finding2, fits
+from tallystick.network.proofs.receipts import (
+    INTERIM,
+    WAITS_FOR,
+    Cause,
+    Finding,
+    Outcome,
+    Outcome2,
+    Receipt,
+    Receipt2,
+    Status,
+)
+from tallystick.network.proofs.verification_result import expect
+from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason, reason_of
+from tallystick.network.wire.transactions import (
+    MovesMoney,
+    OpenAccount,
+    Payment,
+    Transaction,
+    Transfer,
+)
+from tallystick.network.wire.transactions.codec import kind_of
+
+UNAUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
+"""Reasons that reject only this copy of a transaction. A properly signed copy may still settle."""
+
+_CAUSES: Final = frozenset(Cause)
+_HOLD: Final = 2  # the HOLD outcome; ALLOW (0) and REPORT (1) let a payment settle
+
+
+def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
+    """Check a receipt's outcome and return a description of it, or raise `Refused(BAD_PROOF)`.
+
+    `transaction` is None if its type is from a later release.
+    """
+    outcome, header = receipt.outcome, receipt.block.header
+    _check_version(receipt)
+    expect(
+        (outcome.lane, outcome.height) == (header.lane, header.height),
+        "the outcome is of another lane or height",
+    )
+    expect(outcome.status in tuple(Status), "the outcome has an unknown status")
+    if transaction is not None:
+        expect(outcome.kind == kind_of(transaction), "the outcome is about another kind")
+        expect(outcome.account == transaction.account, "the outcome is about another account")
+        expect(outcome.id == transaction.id, "the outcome is about another id")
+        _check_waiting(transaction, receipt)
+    _check_status(receipt)
+    if transaction is not None:
+        if isinstance(outcome, Outcome2):
+            _check_moved(transaction, outcome)
+        opens = isinstance(transaction, OpenAccount) and outcome.status == Status.SETTLED
+        expect(len(outcome.opened) == (20 if opens else 0), "the outcome opens what it cannot open")
+    return _sentence(outcome)
+
+
+def _check_version(receipt: Receipt) -> None:
+    outcome = receipt.outcome
+    version = 2 if isinstance(receipt, Receipt2) else 1
+    expect(receipt.version == version, f"receipt version {receipt.version} is not known")
+    expect(outcome.version == version, f"outcome version {outcome.version} is not known")
+    if version == 1:
+        expect(
+            outcome.cause == Cause.TRANSACTION,
+            "a version 1 outcome must be caused by a transaction",
+        )
+
+
+def _check_waiting(transaction: Transaction, receipt: Receipt) -> None:
+    """Check that only payments are held or queued, and that none settles after its deadline."""
+    outcome, time_ms = receipt.outcome, receipt.block.header.time_ms
+    interim = outcome.status in INTERIM
+    waits = isinstance(transaction, Payment if isinstance(outcome, Outcome2) else Transfer)
+    expect(waits or not (interim or ended_later(outcome)), "only a payment can wait")
+    settled = outcome.status == Status.SETTLED
+    if isinstance(transaction, Transfer) and (interim or settled):
+        late = 0 < transaction.settle_by_ms < time_ms
+        expect(not late, f"the payment {'waits' if interim else 'was settled'} after settle_by_ms")
+    if isinstance(transaction, Payment) and settled and outcome.cause in _CAUSES:
+        late = transaction.valid_until_ms < time_ms
+        expect(not late, "the payment was settled after its deadline")
+
+
+def _check_status(receipt: Receipt) -> None:
+    """Check that the outcome's status, finality, reason and findings are consistent."""
+    outcome = receipt.outcome
+    interim = outcome.status in INTERIM
+    reason = _reason(outcome)
+    later = outcome.reason >= FIRST_BY_NUMBER or outcome.cause not in _CAUSES
+    expect(outcome.final is not interim, "the outcome's status and its finality do not agree")
+    found = _findings(receipt)
+    strongest = max((finding.outcome for finding in found or ()), default=0)
+    if outcome.status == Status.SETTLED:
+        expect(outcome.reason == 0, "a settled outcome has a reason to reject")
+        allowed = strongest < _HOLD or outcome.cause == Cause.RELEASED or later
+        expect(allowed, "a settled outcome has a finding that forbids it")
+    else:
+        expect(reason is not None and reason.on_ledger, "the reason is not one for the ledger")
+    if interim and not later:
+        expect(reason in WAITS_FOR[Status(outcome.status)], "no payment waits for this reason")
+        holds = strongest == _HOLD if outcome.status == Status.HELD else strongest < _HOLD
+        expect(found is None or holds, "the findings do not say that the payment waits for this")
+
+
+def _reason(outcome: Outcome) -> RejectReason | None:
+    """Return the outcome's reason. Only version 2 can have reasons from later releases."""
+    return (reason_of if isinstance(outcome, Outcome2) else BY_NUMBER.get)(outcome.reason)
+
+
+def _findings(receipt: Receipt) -> Sequence[Finding | Finding2] | None:
+    """Return the payment's AML findings, or None if the receipt withholds them."""
+    outcome = receipt.outcome
+    if not (isinstance(receipt, Receipt2) and isinstance(outcome, Outcome2)):
+        return outcome.findings
+    expect(len(outcome.findings_hash) in (0, 32), "the commitment to the findings is cut")
+    if receipt.findings is None:
+        return None if outcome.findings_hash else ()
+    genuine = fits(receipt.findings, outcome.findings_hash)
+    expect(genuine, "the findings are not those of this outcome")
+    return receipt.findings.findings
+
+
+def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
+    """Check the moved amount: the signed amount if settled, a part for a posted hold, else
+    nothing.
+    """
+    moved, fits = outcome.moved_minor, not outcome.moved_minor
+    if outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
+        signed = transaction.amount_minor
+        parts = outcome.cause == Cause.POSTED or outcome.cause not in _CAUSES
+        part = parts and len(moved) == 1 and 0 < moved[0] < signed
+        fits = moved == (signed,) or part
+    expect(fits, "the outcome moves another amount than was signed")
+
+
+def ended_later(outcome: Outcome) -> bool:
+    """Return whether the outcome resolves a payment that an earlier block ordered."""
+    return isinstance(outcome, Outcome2) and outcome.cause != Cause.TRANSACTION
+
+
+def moved_in(outcome: Outcome) -> int | None:
+    """Return the minor units that an outcome records as moved, or None if it records none.
+
+    In that case, either the signed amount or nothing was moved.
+    """
+    moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
+    return moved[0] if moved else None
+
+
+def _sentence(outcome: Outcome) -> str:
+    interim = outcome.status in INTERIM
+    finality = f"interim, true as of height {outcome.height}" if interim else "final"
+    said = f"the outcome is {finality}: {Status(outcome.status).name.lower()}"
+    if outcome.cause not in _CAUSES:
+        said += f", for cause {outcome.cause}, which this release does not know"
+    reason = _reason(outcome)
+    if reason is None:
+        return said
+    bytes_only = " It is about these bytes only." if reason in UNAUTHORISED else ""
+    return f"{said}, {reason.code}: {reason.sentence}{bytes_only}"

@@ -1,0 +1,336 @@
+"""Extracts payment details from a signed transaction and compares them with the expected ones.
+
+A receipt can be authentic and still belong to a different payment than the caller assumes. This
+module also parses the text forms of accounts, payment ids and amounts. Receipts are verified in
+`tallystick.network.proofs.verifier`.
+"""
+
+import re
+from abc import abstractmethod
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from numbers import Number
+from typing import Final, TypeAlias
+
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.wire import money
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import has_young_letters, is_printable, plain, trimmed
+from tallystick.network.wire.transactions import MovesMoney, Transaction
+from tallystick.network.wire.transactions.codec import decode, later_kind
+
+_UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
+_UETR_PAD: Final = bytes(16)
+REFERENCE_LENGTH_MAX: Final = 140
+"""The maximum length of a payment reference, in characters, as in ISO 20022 payment messages."""
+
+_REFERENCE_TAG: Final = Tag(b"tallystick/payment-reference")
+
+Account: TypeAlias = bytes | str
+"""An account id, as 20 bytes or 40 hex digits."""
+
+
+@dataclass(frozen=True, slots=True)
+class Payment:
+    """The details of a payment: payer, payee, amount, asset and payment id."""
+
+    payer: AccountId
+    payee: AccountId
+    amount: Decimal
+    """The amount in major units, with all of the asset's decimal places."""
+    amount_minor: int
+    asset: str
+    id: PaymentId
+
+    __repr__ = readable
+
+    def __str__(self) -> str:
+        return f"{self.amount} {self.asset} from {self.payer.hex()} to {self.payee.hex()}"
+
+
+class Paying:
+    """A mixin that exposes the fields of `payment` as properties, which are None for
+    non-payments.
+    """
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def payment(self) -> Payment | None:
+        """The payment details from the signed transaction, or None if it is not a payment."""
+
+    @property
+    def payer(self) -> AccountId | None:
+        """The payer's 20-byte account id, or None if this is not a payment."""
+        return None if self.payment is None else self.payment.payer
+
+    @property
+    def payee(self) -> AccountId | None:
+        """The payee's 20-byte account id, or None if this is not a payment."""
+        return None if self.payment is None else self.payment.payee
+
+    @property
+    def amount(self) -> Decimal | None:
+        """The amount in major units, such as dollars, or None if this is not a payment."""
+        return None if self.payment is None else self.payment.amount
+
+    @property
+    def amount_minor(self) -> int | None:
+        """The amount in minor units, such as cents, or None if this is not a payment."""
+        return None if self.payment is None else self.payment.amount_minor
+
+    @property
+    def asset(self) -> str | None:
+        """The asset code, or None if this is not a payment."""
+        return None if self.payment is None else self.payment.asset
+
+
+def payment_in(
+    transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
+) -> Payment | None:
+    """Return a transaction's payment details, or None if it moves no money.
+
+    `exponents` maps the genesis assets to their decimal places. `moved_minor` is the amount
+    actually moved, if known; it can be less than the signed amount when a hold is partly paid.
+    """
+    if not isinstance(transaction, MovesMoney):
+        return None
+    minor = transaction.amount_minor if moved_minor is None else moved_minor
+    asset = transaction.asset
+    return Payment(
+        payer=AccountId(transaction.account),
+        payee=AccountId(transaction.creditor),
+        amount=Decimal(money.format_amount(minor, exponents.get(asset, money.decimals_of(asset)))),
+        amount_minor=minor,
+        asset=asset,
+        id=PaymentId(transaction.id),
+    )
+
+
+def payment_of(
+    raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
+) -> Payment | None:
+    """Like `payment_in`, for a verified encoded transaction. Also None for a type from a later
+    release.
+    """
+    known = later_kind(raw) is None
+    return payment_in(decode(raw), exponents, moved_minor) if known else None
+
+
+@dataclass(frozen=True, slots=True)
+class Expected:
+    """The payment details that a caller expects. A field that is None is not checked."""
+
+    payee: Account | None = None
+    payer: Account | None = None
+    amount: str | Decimal | None = None
+    """The amount in major units of the asset that was paid."""
+    asset: str | None = None
+    reference: PaymentId | bytes | str | None = None
+    """The payment id, as 32 bytes or as text that `parse_id` accepts."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the fields that are set."""
+        return tuple(name for name in self.__slots__ if getattr(self, name) is not None)
+
+
+def differences(
+    payment: Payment | None, expected: Expected, exponents: Mapping[str, int]
+) -> Iterator[tuple[str, str, str]]:
+    """Compare a payment with each expected field, yielding (name, mismatch message, actual value).
+
+    The message is empty if the field matches. An invalid expected value counts as a mismatch, and
+    the message explains the error.
+    """
+    for name in expected.names:
+        if payment is None:
+            yield name, "the transaction is not a payment", ""
+            continue
+        is_ = _is(payment, name)
+        try:
+            wanted = _wanted(name, getattr(expected, name), payment.asset, exponents)
+        except Refused as refused:
+            yield name, f"the expected value is invalid: {refused.detail}", is_
+            continue
+        yield name, "" if is_ == wanted else f"expected {wanted}, but found {is_}", is_
+
+
+def _is(payment: Payment, name: str) -> str:
+    """Return one field of a payment as text."""
+    if name == "reference":
+        return payment.id.hex()
+    value = getattr(payment, name)
+    return value.hex() if isinstance(value, bytes) else str(value)
+
+
+def _wanted(name: str, value: object, asset: str, exponents: Mapping[str, int]) -> str:
+    """Format an expected value like `_is`, or raise `Refused` if it is invalid."""
+    if name in ("payee", "payer"):
+        return account_of(value).hex()
+    if name == "reference":
+        return id_of(value).hex()
+    if name == "amount":
+        exponent = exponents.get(asset, money.decimals_of(asset))
+        return money.format_amount(minor_of(value, exponent), exponent)
+    if not isinstance(value, str):
+        raise Refused(
+            RejectReason.BAD_FIELD, f"an asset must be a code such as USD, not {kind_of(value)}"
+        )
+    return value
+
+
+def minor_of(amount: object, exponent: int) -> int:
+    """Convert an amount given as a string or `Decimal` to minor units.
+
+    Raises `Refused` for an integer, and for a float, which cannot represent most amounts exactly.
+    """
+    if not isinstance(amount, Decimal | str):
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f'an amount must be a string such as "12.50" or a Decimal, not {kind_of(amount)}',
+        )
+    text = amount if isinstance(amount, str) else f"{amount:f}"
+    return money.parse_amount(text, exponent)
+
+
+def account_of(account: object) -> AccountId:
+    """Convert 20 bytes or 40 hex digits to an account id. Raises `Refused` for anything else."""
+    if isinstance(account, str):
+        return parse_account(account)
+    if not isinstance(account, bytes):
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"an account must be 20 bytes or 40 hex digits, not {kind_of(account)}",
+        )
+    if len(account) == 33:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "these 33 bytes look like a public key; pass the 20-byte account id instead (see "
+            "`Settled.opened`)",
+        )
+    if len(account) != 20:
+        raise Refused(RejectReason.BAD_FIELD, f"an account must be 20 bytes, not {len(account)}")
+    return AccountId(account)
+
+
+def id_of(id_: object) -> PaymentId:
+    """Convert a reference, a UETR, 64 hex digits or 32 bytes to a payment id.
+
+    Args:
+        id_: 32 bytes, or text that `parse_id` accepts.
+
+    Returns:
+        The 32-byte payment id.
+
+    Raises:
+        Refused: The value has the wrong type, length or format.
+    """
+    if isinstance(id_, str):
+        return parse_id(id_)
+    if not isinstance(id_, bytes):
+        raise Refused(
+            RejectReason.BAD_FIELD, f"an id must be a string or 32 bytes, not {kind_of(id_)}"
+        )
+    if len(id_) != 32:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"an id must be 32 bytes, not {len(id_)}; pass your own reference as a string",
+        )
+    return PaymentId(id_)
+
+
+def kind_of(value: object) -> str:
+    """Describe a wrongly typed value for an error message, such as "the float 12.5" or "a
+    PosixPath".
+    """
+    name = type(value).__name__
+    if isinstance(value, Number):
+        return f"the {name} {value!r}"
+    plain = {"NoneType": "None", "bytes": "bytes", "str": "text"}
+    return plain.get(name) or f"{'an' if name[0] in 'AEIOUaeiou' else 'a'} {name}"
+
+
+def id_from_uetr(uetr: str) -> PaymentId:
+    """Convert a UETR (an ISO 20022 version 4 UUID) to a payment id: 16 zero bytes, then the
+    UUID.
+    """
+    text = trimmed(uetr)
+    if not _UETR.fullmatch(text):
+        raise Refused(RejectReason.BAD_FIELD, f"{uetr!r} is not a UETR (a version 4 UUID)")
+    return PaymentId(_UETR_PAD + bytes.fromhex(text.replace("-", "")))
+
+
+def uetr_of(id_: bytes) -> str | None:
+    """Return the UETR that a payment id encodes, or None if it encodes none."""
+    if len(id_) != 32 or id_[:16] != _UETR_PAD:
+        return None
+    raw = id_[16:].hex()
+    text = "-".join((raw[:8], raw[8:12], raw[12:16], raw[16:20], raw[20:]))
+    return text if _UETR.fullmatch(text) else None
+
+
+def id_from_reference(reference: str) -> PaymentId:
+    """Derive a deterministic payment id from a payer's reference, such as "INV-2025-118".
+
+    Any script is allowed. The text is normalized first, so differences in accent composition, digit
+    width or spacing do not change the id (see `tallystick.network.wire.text_checks.plain`). Validators see
+    the hash and could guess a short reference, so do not put names or account numbers in it.
+    """
+    text = plain(reference)
+    if not 1 <= len(text) <= REFERENCE_LENGTH_MAX or not is_printable(text):
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"{reference!r} is not a valid reference: it must have 1 to {REFERENCE_LENGTH_MAX} "
+            "printable characters",
+        )
+    if has_young_letters(text):
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"{reference!r} contains a character that is newer than Unicode 14.0; remove it",
+        )
+    return PaymentId(_REFERENCE_TAG.hash(text.encode()))
+
+
+def parse_id(text: str) -> PaymentId:
+    """Parse a payment id from 64 hex digits (optional 0x), a UETR or a free-text reference.
+
+    Text that resembles a hex id or a UETR must be a valid one, or `Refused` is raised.
+    """
+    bare = trimmed(text)
+    digits = _without_0x(bare)
+    if re.fullmatch(r"[0-9a-fA-F]{40,}", digits):
+        if len(digits) != 64:
+            raise Refused(
+                RejectReason.BAD_FIELD,
+                f"a hex id must have 64 hex digits, but {text!r} has {len(digits)}",
+            )
+        return PaymentId(bytes.fromhex(digits))
+    if re.fullmatch(r"[0-9a-fA-F]+(-[0-9a-fA-F]+){4}", digits):
+        return id_from_uetr(digits)
+    return id_from_reference(bare)
+
+
+def is_reference(text: str) -> bool:
+    """Return whether `parse_id` treats `text` as a free-text reference, not as hex or a UETR."""
+    try:
+        return parse_id(text) == id_from_reference(trimmed(text))
+    except Refused:
+        return False
+
+
+def parse_account(text: str) -> AccountId:
+    """Parse an account id from 40 hex digits (optional 0x), or raise `Refused`."""
+    digits = _without_0x(trimmed(text))
+    if not re.fullmatch(r"[0-9a-fA-F]{40}", digits):
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is not an account (40 hex digits)")
+    return AccountId(bytes.fromhex(digits))
+
+
+def _without_0x(text: str) -> str:
+    return text[2:] if text[:2] in ("0x", "0X") else text

@@ -1,0 +1,116 @@
+"""Proofs of a single state record, such as an account or the AML limits, or of its non-existence.
+
+This module defines the file format and the names by which records are requested. State hashing is
+in `tallystick.network.proofs.state_proof`, and verification is in
+`tallystick.network.proofs.verifier`. Record contents are specified in docs/reference/wire-formats.md, section 5.
+"""
+
+import re
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from tallystick.network.proofs.hex_repr import shown
+from tallystick.network.proofs.receipts import BlockProof
+from tallystick.network.proofs.state_proof import StateProof
+from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
+from tallystick.network.wire import bounds, json_codec
+from tallystick.network.wire.blocks import Hash
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.reason_codes import RejectReason
+
+FORMAT: Final = "tallystick/record"
+
+_NAME: Final = re.compile(
+    r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
+    r"|appointed/(?P<bank>[0-9]{1,9})"
+)
+
+
+TIER_KEY: Final = b"tier/"
+"""The key prefix of account tier records."""
+
+APPOINTED: Final = b"appointed/"
+"""The key prefix of reviewer appointment records."""
+
+
+class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A state record as of a certified block, with its proof."""
+
+    format: Literal["tallystick/record"]
+    version: Literal[1]
+    key: bytes
+    value: bytes | None
+    """The record's value, or None if the record did not exist."""
+    blind: Hash
+    """The blinding value of an account record. Zeros for other records and for missing ones."""
+    state: StateProof
+    block: BlockProof
+
+    def __repr__(self) -> str:
+        """Return a short summary. Use `record_to_bytes` for the full proof."""
+        name, height = shown_key(self.key), self.block.header.height
+        return f"ProvenRecord({name}, value={shown(self.value)}, height={height})"
+
+
+def key_of(name: str) -> bytes:
+    """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
+
+    Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
+    `rules` and `validator_set`, where ID is 40 hex digits.
+    """
+    found = _NAME.fullmatch(name)
+    if found is None:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            f"{name!r} is not a record name; use account/ID (40 hex digits), asset/CODE, "
+            "role/NAME, rules or members",
+        )
+    if found["bank"] is not None:
+        return APPOINTED + int(found["bank"]).to_bytes(4, "big")
+    account = found["account"]
+    return name.encode() if account is None else found["of"].encode() + bytes.fromhex(account)
+
+
+def shown_key(key: bytes) -> str:
+    """Convert a state key to its record name, or to hex if it has no name."""
+    for of in (ACCOUNT_KEY, TIER_KEY):
+        if key.startswith(of):
+            return f"{of.decode()}{key.removeprefix(of).hex()}"
+    if key.startswith(APPOINTED):
+        return f"{APPOINTED.decode()}{int.from_bytes(key.removeprefix(APPOINTED), 'big')}"
+    name = key.decode("ascii", "replace")
+    return name if _NAME.fullmatch(name) else key.hex()
+
+
+def record_to_bytes(record: ProvenRecord) -> bytes:
+    """Serialize a record proof as a JSON file with named fields and lowercase hex."""
+    return json_codec.to_json(record)
+
+
+def record_from_bytes(data: bytes) -> ProvenRecord:
+    """Parse a record proof file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
+    return json_codec.from_json(data, ProvenRecord, bounds.RECEIPT_BYTES_MAX)
+
+
+def verify_record(record: ProvenRecord, genesis: Genesis) -> Verdict:
+    """Verify a state record proof offline, trusting only the genesis document.
+
+    Args:
+        record: The record and its proof.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the record had this value after the proof's block.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
+    return check_record(Verifier(genesis), record)
+
+
+def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
+    """Like `verify_record`, but with an existing `Verifier` that may have the block cached."""
+    return verifier.record(record.key, record.value, record.blind, record.state, record.block)

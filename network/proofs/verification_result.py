@@ -1,0 +1,146 @@
+"""The result of verifying a proof, with a message for each check, and the matching exit codes.
+
+Verification stops at the first failed check, and the result's other fields are then empty. The
+checks are in `tallystick.network.proofs.verifier`.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, TypeAlias, TypeVar
+
+from tallystick.network.proofs.payment_details import Paying, Payment
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+
+EXIT_VERIFIED: Final = 0
+"""The exit code for a valid proof of a final outcome: settled, rejected, expired or never
+ordered.
+"""
+EXIT_NOT_VERIFIED: Final = 1
+"""The exit code for a proof that is invalid or unreadable."""
+EXIT_INTERIM: Final = 3
+"""The exit code for a valid proof of an interim outcome. The payment was still pending at that
+height.
+"""
+
+T = TypeVar("T")
+Step: TypeAlias = tuple[str, Callable[[], str]]
+"""A named check. Its function returns a success message or raises `Refused`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """The result of one verification step.
+
+    Attributes:
+        name: The step's stable name, such as "certificate".
+        ok: Whether the step passed.
+        sentence: Why the step passed or failed. Also available as `message`.
+    """
+
+    name: str
+    ok: bool
+    sentence: str
+
+    @property
+    def message(self) -> str:
+        """A human-readable explanation of why the step passed or failed. An alias of `sentence`."""
+        return self.sentence
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict(Paying):
+    """The result of verifying a receipt or another proof.
+
+    `ok` means that the proof is authentic, not that a payment succeeded. Check `status`, and read
+    `payer`, `payee`, `amount`, `asset` and `id` to see which payment it covers. If `ok` is False,
+    the optional fields are None.
+
+    Attributes:
+        ok: Whether every check passed.
+        exit_code: 0 for a final result, 3 for an interim one, or 1 if verification failed.
+        checks: The checks that ran, in order, ending with the first failure if there is one.
+        height: The height of the proven block.
+        status: The transaction's status, or None if the proof is not a receipt.
+    """
+
+    ok: bool
+    exit_code: int
+    checks: tuple[Check, ...]
+    assurance: str | None = None
+    """The fault model behind the proof.
+
+    "BFT": the proof can be false only if at least a third of the validators signed something false.
+    "CFT": a majority signed and validators are assumed only to crash, so a single malicious one can
+    make it false.
+    """
+    height: int | None = None
+    time_ms: int | None = None
+    """The block time, in milliseconds since the Unix epoch."""
+    status: Status | None = None
+    reason: RejectReason | None = None
+    """Why the transaction did not settle. None if it settled or the proof is not a receipt."""
+    consumed: bool | None = None
+    """Whether this outcome applies to the transaction's digest.
+
+    False means that the account's keys did not sign this copy, which any party could have sent. The
+    payer's own transaction may then still be ordered and settle.
+    """
+    payment: Payment | None = None
+    """The payment details, or None for a non-payment. The money moved only if `status` is
+    SETTLED.
+    """
+
+    def __bool__(self) -> bool:
+        """Return False if verification failed, or if it proves a payment that did not settle."""
+        return self.ok and self.status in (None, Status.SETTLED)
+
+    @property
+    def failed(self) -> Check | None:
+        """The check that failed, or None if verification succeeded."""
+        return None if self.ok else self.checks[-1]
+
+    @property
+    def id(self) -> PaymentId | None:
+        """The 32-byte payment id, or None for a non-payment. `id_of` converts a reference to this
+        form.
+        """
+        return None if self.payment is None else self.payment.id
+
+    def __str__(self) -> str:
+        if self.failed is not None:
+            return f"not verified ({self.failed.name}): {self.failed.sentence}"
+        what = self.status.name.lower() if self.status else "genuine"
+        why = f" ({self.reason.code})" if self.reason else ""
+        paid = f": {self.payment}" if self.payment else ""
+        return f"verified, {what}{why}{paid}, height {self.height}"
+
+
+def expect(condition: bool, sentence: str) -> None:
+    """Raise `Refused(BAD_PROOF)` with the message `sentence` if `condition` is false."""
+    if not condition:
+        raise Refused(RejectReason.BAD_PROOF, sentence)
+
+
+def run(steps: Iterable[Step]) -> tuple[Check, ...]:
+    """Run verification steps in order until one fails, and return their results."""
+    checks = []
+    for name, step in steps:
+        try:
+            checks.append(Check(name, True, step()))
+        except Refused as refusal:
+            checks.append(Check(name, False, refusal.detail))
+            break
+    return tuple(checks)
+
+
+def well_formed(codec: Codec[T], value: T) -> str:
+    """Validate an in-memory struct's types and limits by encoding and decoding it."""
+    expect(
+        codec.decode(codec.encode(value)) == value,
+        "the proof has a field with an invalid type or value",
+    )
+    return "every field is of its type and within its bounds"

@@ -1,0 +1,507 @@
+"""Offline verification of receipts and state proofs against the genesis document.
+
+This module defines the checks and their order. It imports only `tallystick.network.wire` and
+`tallystick.network.proofs`, so that an auditor can read all of the code involved. It does not check
+whether a key was authorized for an account, because the quorum established that during execution.
+
+Outcome rules are in `tallystick.network.proofs.outcome_checks`, exit codes in
+`tallystick.network.proofs.verification_result` and file formats in `tallystick.network.proofs.json_format`. Most
+check messages are published in `tests/vectors/receipts.json` and repeated by the JavaScript
+verifier.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from decimal import Decimal
+from functools import partial
+from hashlib import sha256
+from itertools import pairwise
+from typing import Final, TypeVar
+
+from tallystick.network.proofs.merkle import leaf_hash, root_of_path, verify_inclusion
+from tallystick.network.proofs.outcome_checks import (
+    UNAUTHORISED,
+    check_outcome,
+    ended_later,
+    moved_in,
+)
+from tallystick.network.proofs.payment_details import Account, Expected, differences, payment_of
+from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
+from tallystick.network.proofs.receipts import (
+    BLOCK_PROOF,
+    INTERIM,
+    OUTCOME,
+    RECEIPT,
+    BlockProof,
+    EpochStep,
+    Outcome,
+    Receipt,
+    Status,
+)
+from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, verify_state
+from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
+from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.proofs.verification_result import (
+    EXIT_INTERIM,
+    EXIT_NOT_VERIFIED,
+    EXIT_VERIFIED,
+    Check,
+    Step,
+    Verdict,
+    expect,
+    run,
+    well_formed,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import VERSION, Header, link_of
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.keys import is_low_s, verify_spend, verify_vote
+from tallystick.network.wire.membership import EpochMembers, members_digest
+from tallystick.network.wire.reason_codes import reason_of
+from tallystick.network.wire.transactions import (
+    SUITE_SECP256K1_EIP712,
+    Transaction,
+)
+from tallystick.network.wire.transactions.codec import begins_with, body_id, decode, later_kind
+from tallystick.network.wire.transactions.field_checks import field_fault
+
+ACCOUNT_KEY: Final = b"account/"
+"""The prefix of an account's state key, which is followed by the 20-byte account id."""
+
+T = TypeVar("T")
+_ASSURANCE: Final = {"pbft": "BFT", "raft": "CFT"}
+
+
+def verify_receipt(
+    receipt: Receipt,
+    genesis: Genesis,
+    *,
+    payee: Account | None = None,
+    payer: Account | None = None,
+    amount: str | Decimal | None = None,
+    asset: str | None = None,
+    reference: PaymentId | bytes | str | None = None,
+) -> Verdict:
+    """Verify a receipt offline, trusting only the genesis document.
+
+    An authentic receipt can belong to a different payment or to a rejected one. If you pass any
+    expected value, verification also requires that the payment settled and matches it. A mismatch
+    is reported as a failed check that is named after the field.
+
+    Args:
+        receipt: The receipt to verify.
+        genesis: The network's genesis document.
+        payee: The expected payee account, as 20 bytes or 40 hex digits.
+        payer: The expected payer account, as 20 bytes or 40 hex digits.
+        amount: The expected amount in major units, such as "12.50" or a `Decimal`.
+        asset: The expected asset code, such as "USD".
+        reference: The expected payment id, as text or 32 bytes.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the receipt is authentic and matches all expected
+        values. An invalid receipt gives a failed verdict, not an exception.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
+    verifier = Verifier(genesis)
+    return verifier.expected(
+        verifier.receipt(receipt), Expected(payee, payer, amount, asset, reference)
+    )
+
+
+def verify_account(
+    account: bytes,
+    value: bytes | None,
+    blind: bytes,
+    proof: StateProof,
+    block: BlockProof,
+    genesis: Genesis,
+) -> Verdict:
+    """Verify offline that an account's state record had a given value after a block.
+
+    Args:
+        account: The 20-byte account id.
+        value: The encoded record, or None to verify that the account did not exist.
+        blind: The record's 32-byte blinding value, or zeros if `value` is None.
+        proof: The Merkle proof from the record to the block's state root.
+        block: The proof that the block is final.
+        genesis: The network's genesis document.
+
+    Returns:
+        A `Verdict` whose `ok` is True if the proof is valid.
+
+    Raises:
+        Refused: The genesis document has no valid validator set.
+    """
+    return Verifier(genesis).record(ACCOUNT_KEY + account, value, blind, proof, block)
+
+
+class Verifier:
+    """Verifies proofs for one network.
+
+    It caches the most recent block proof, so consecutive receipts from one block verify it only
+    once.
+    """
+
+    __slots__ = (
+        "_block",
+        "_block_checks",
+        "_digester",
+        "_epochs",
+        "_exponents",
+        "_first",
+        "_members",
+        "_newest",
+        "chain",
+        "genesis",
+    )
+
+    def __init__(self, genesis: Genesis) -> None:
+        """Create a verifier. Raises `Refused(BAD_FIELD)` if `genesis` has no valid validator
+        set.
+        """
+        hash_ = genesis_hash(genesis)
+        self.genesis = genesis
+        self.chain = chain_of(hash_)
+        self._digester = Digester(Domain(self.chain, hash_))
+        self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
+        self._first = self._members = MemberSet.from_genesis(genesis)
+        keys = tuple(each.key for each in genesis.checkpoint_keys)
+        self._newest = EpochMembers(0, genesis.members, keys)
+        self._epochs: tuple[EpochStep, ...] | None = ()
+        """The validator set changes that lead to `_members`, or None if the last ones failed to
+        verify.
+        """
+        self._block: BlockProof | None = None
+        self._block_checks: tuple[Check, ...] = ()
+
+    @property
+    def newest(self) -> EpochMembers:
+        """The validator set of the latest epoch seen in any verified proof."""
+        return self._newest
+
+    def digest(self, transaction: Transaction) -> bytes:
+        """Return the 32-byte EIP-712 digest of a transaction on this network."""
+        return self._digester.digest(transaction)
+
+    def receipt(self, receipt: Receipt) -> Verdict:
+        """Verify a receipt and return the result."""
+        checks = run([("form", lambda: well_formed(RECEIPT, receipt))])
+        if checks[-1].ok:
+            checks += self._block_proof(receipt.block)
+        if checks[-1].ok:
+            checks += self._transaction(receipt)
+        outcome = receipt.outcome
+        verdict = self._verdict(checks, receipt.block, outcome.status, outcome.reason)
+        if not verdict.ok:
+            return verdict
+        payment = payment_of(receipt.transaction, self._exponents, moved_in(outcome))
+        return verdict if payment is None else replace(verdict, payment=payment)
+
+    def expected(self, verdict: Verdict, expected: Expected) -> Verdict:
+        """Extend a verdict with checks that the payment settled and matches `expected`."""
+        if not verdict.ok or not expected.names:
+            return verdict
+
+        def settled() -> str:
+            said = verdict.status.name.lower() if verdict.status else "not a payment"
+            expect(verdict.status is Status.SETTLED, f"the payment did not settle: it is {said}")
+            return "the payment has settled"
+
+        def same(name: str, other: str, found: str) -> Step:
+            def step() -> str:
+                expect(not other, other)
+                return f"as expected, {found}"
+
+            return name, step
+
+        steps: list[Step] = [("settled", settled)]
+        steps += [same(*each) for each in differences(verdict.payment, expected, self._exponents)]
+        checks = verdict.checks + run(steps)
+        if not checks[-1].ok:
+            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+        return replace(verdict, checks=checks)
+
+    def block(self, block: BlockProof) -> Verdict:
+        """Verify a block's header, result and quorum certificate."""
+        checks = run([("form", lambda: well_formed(BLOCK_PROOF, block))])
+        if checks[-1].ok:
+            checks += self._block_proof(block)
+        return self._verdict(checks, block)
+
+    def signed_by_members(
+        self,
+        epochs: tuple[EpochStep, ...],
+        height: int,
+        signed: Callable[[MemberSet], str],
+        name: str = "certificate",
+    ) -> Verdict:
+        """Verify a statement about `height` that the validator set reached through `epochs` signed.
+
+        `signed` checks the signatures, and returns a message or raises `Refused`. Its result is
+        reported as the check `name`.
+        """
+        steps: list[Step] = [
+            ("members", lambda: self._walk(epochs)),
+            (name, lambda: signed(self._members)),
+        ]
+        checks = run(steps)
+        if not checks[-1].ok:
+            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+        assurance = _ASSURANCE[self.genesis.engine]
+        return Verdict(True, EXIT_VERIFIED, checks, assurance=assurance, height=height)
+
+    def record(
+        self, key: bytes, value: bytes | None, blind: bytes, proof: StateProof, block: BlockProof
+    ) -> Verdict:
+        """Verify that the state record at `key` was `value` after `block` (None means absent)."""
+
+        def state() -> str:
+            expect(
+                value is not None or blind == NO_BLIND,
+                "the blinding value must be zero for a record that does not exist",
+            )
+            leaf = None if value is None else state_leaf(key, value, blind)
+            held = verify_state(block.result.state_root, sha256(key).digest(), leaf, proof)
+            expect(held, "the proof of this record does not match the state root")
+            what = "contains no such record" if value is None else "contains exactly this record"
+            return f"the state after height {block.header.height} {what}"
+
+        checks = self.block(block).checks
+        if checks[-1].ok:
+            checks += run([("state", state)])
+        return self._verdict(checks, block)
+
+    def _verdict(
+        self, checks: tuple[Check, ...], block: BlockProof, status: int = 0, reason: int = 0
+    ) -> Verdict:
+        if not checks[-1].ok:
+            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+        why = reason_of(reason)
+        return Verdict(
+            True,
+            EXIT_INTERIM if status in INTERIM else EXIT_VERIFIED,
+            checks,
+            assurance=_ASSURANCE[self.genesis.engine],
+            height=block.header.height,
+            time_ms=block.header.time_ms,
+            status=Status(status) if status else None,
+            reason=why,
+            consumed=why not in UNAUTHORISED if status else None,
+        )
+
+    # Block checks: the header belongs to this network, and a quorum signed this block or a later
+    # one.
+
+    def _block_proof(self, block: BlockProof) -> tuple[Check, ...]:
+        # the proof is immutable and referenced here, so identity implies equality
+        if block is not self._block:
+            self._block_checks = run(
+                [
+                    ("members", lambda: self._walk(block.epochs)),
+                    ("header", lambda: self._header(block.header)),
+                    ("link", lambda: self._link(block)),
+                    ("certificate", lambda: self._certificate(block)),
+                ]
+            )
+            self._block = block
+        return self._block_checks
+
+    def _header(self, header: Header) -> str:
+        expect(header.version == VERSION, f"header version {header.version} is not known")
+        expect(header.chain == self.chain, "the block belongs to another network")
+        expect(header.lane == self.genesis.lane, "the block belongs to another lane")
+        expect(header.height >= 1, "height 0 is the genesis document and has no header")
+        expect(
+            header.epoch == self._members.epoch, f"the members of epoch {header.epoch} are unknown"
+        )
+        return f"the block is height {header.height} of network {self.chain}, lane {header.lane}"
+
+    def _walk(self, epochs: tuple[EpochStep, ...]) -> str:
+        """Verify the chain of validator set changes from genesis. Each epoch's quorum certifies the
+        next.
+        """
+        if epochs == self._epochs:
+            return f"the members of epoch {self._members.epoch} follow from genesis"
+        self._epochs, self._members, closed = None, self._first, 0
+        for step in epochs:
+            header, epoch = step.header, self._members.epoch
+            self._header(header)
+            expect(
+                header.height > closed,
+                f"the last block of epoch {epoch} is not after the end of the previous epoch",
+            )
+            closed = header.height
+            expect(
+                step.result.next_epoch == members_digest(step.members)
+                and step.members.epoch == epoch + 1,
+                f"the block that closes epoch {epoch} names other members",
+            )
+            link = link_of(header, step.result)
+            expect(link == step.certificate.link, "the certificate is about another link")
+            self._signed(step.certificate, header)
+            self._members = MemberSet.of(step.members, self.genesis.engine)
+            if step.members.epoch > self._newest.epoch:
+                self._newest = step.members
+        self._epochs = epochs
+        return f"{len(epochs)} changes lead from genesis to the members of epoch {len(epochs)}"
+
+    def _link(self, block: BlockProof) -> str:
+        link, height = link_of(block.header, block.result), block.header.height
+        if block.anchor is None:
+            expect(link == block.certificate.link, "the certificate is about another link")
+            return f"header and result give link {link.hex()}, which the certificate names"
+        anchor = block.anchor
+        self._header(anchor.header)
+        signed = link_of(anchor.header, anchor.result)
+        expect(signed == block.certificate.link, "the certificate is about another link")
+        size, root = anchor.header.height, anchor.header.history_root
+        expect(
+            verify_inclusion(leaf_hash(link), height, size, anchor.path, root),
+            "the later block's history does not lead to this block's link",
+        )
+        return f"link {link.hex()} stands in the history that height {size} signs"
+
+    def _certificate(self, block: BlockProof) -> str:
+        header = block.header if block.anchor is None else block.anchor.header
+        after = self._epochs[-1].header.height if self._epochs else 0
+        expect(block.header.height > after, "the block is older than its epoch")
+        return self._signed(block.certificate, header)
+
+    def _signed(self, certificate: Certificate, header: Header) -> str:
+        """Check that a quorum of `_members` signed COMMIT for this header's epoch, height and
+        parent.
+        """
+        expect(certificate.commits, "the certificate does not commit, it only prepares")
+        expect(certificate.epoch == header.epoch, "the certificate is of another epoch")
+        expect(certificate.height == header.height, "the certificate is of another height")
+        expect(
+            certificate.parent_link == header.parent_link, "the certificate names another parent"
+        )
+        keys = self._members.vote_keys
+        quorum = self._members.quorum
+        check_certificate(certificate, self.chain, self.genesis.lane, keys, verify_vote, quorum)
+        signers = ", ".join(str(vote.signer) for vote in certificate.votes)
+        need = f"{self._members.quorum} of {len(self._members)}"
+        return f"members {signers} signed to commit height {header.height}; {need} are needed"
+
+    # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
+    # certified its outcome.
+
+    def _transaction(self, receipt: Receipt) -> tuple[Check, ...]:
+        raw, outcome, header = receipt.transaction, receipt.outcome, receipt.block.header
+        if later_kind(raw) is not None:
+            return self._later(receipt)
+        try:
+            transaction = decode(raw)
+        except Refused as refusal:
+            return (Check("transaction", False, refusal.detail),)
+        waited = ended_later(outcome)
+        return run(
+            [
+                ("transaction", lambda: self._this_network(transaction, header, waited)),
+                ("identity", lambda: self._identity(transaction, raw, outcome)),
+                ("signatures", lambda: _signatures(transaction, outcome.digest)),
+                *_places(receipt),
+                ("outcome", lambda: check_outcome(transaction, receipt)),
+            ]
+        )
+
+    def _later(self, receipt: Receipt) -> tuple[Check, ...]:
+        """Check a receipt whose transaction type is from a later release.
+
+        Its fields and signatures cannot be checked here, and are left to the validators that signed
+        the block.
+        """
+        raw, outcome = receipt.transaction, receipt.outcome
+
+        def envelope() -> str:
+            lane = self.genesis.lane
+            same = begins_with(raw, outcome.kind, self.chain, lane, outcome.account, outcome.id)
+            expect(same, "the transaction is for another network, or not the outcome's")
+            return (
+                f"the transaction is for this network, and of kind {outcome.kind}, which this release does not know:"
+                " its fields and signatures are not judged here, only by the members who signed the block"
+            )
+
+        def identity() -> str:
+            expect(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
+            return "the bytes give the outcome's body id"
+
+        return run(
+            [
+                ("transaction", envelope),
+                ("identity", identity),
+                *_places(receipt),
+                ("outcome", lambda: check_outcome(None, receipt)),
+            ]
+        )
+
+    def _this_network(self, transaction: Transaction, header: Header, waited: bool) -> str:
+        expect(transaction.chain == self.chain, "the transaction is for another network")
+        expect(transaction.lane == self.genesis.lane, "the transaction is for another lane")
+        fault = field_fault(transaction)
+        expect(fault is None, fault or "")
+        if waited:  # an earlier block ordered it before its deadline
+            return "the transaction's bytes are canonical and for this network"
+        ahead = transaction.valid_until_ms - header.time_ms
+        expect(ahead >= 0, "the transaction was ordered after its deadline")
+        longest = self.genesis.parameters.max_validity_ms
+        expect(ahead <= longest, "the transaction's deadline lay too far ahead when it was ordered")
+        return "the transaction's bytes are canonical, for this network, and within its deadline"
+
+    def _identity(self, transaction: Transaction, raw: bytes, outcome: Outcome) -> str:
+        expect(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
+        digest = self.digest(transaction)
+        expect(digest == outcome.digest, "the outcome is about another digest")
+        return f"the bytes give the outcome's body id and digest {digest.hex()}"
+
+
+def _places(receipt: Receipt) -> tuple[Step, Step]:
+    """Return the steps that check the inclusion of the transaction and of its outcome in the
+    block.
+    """
+    outcome, root = receipt.outcome, receipt.block.result.receipts_root
+
+    def executed() -> str:
+        leaf = leaf_hash(OUTCOME.encode(outcome))
+        return _included("outcome", leaf, outcome.index, receipt.outcome_path, root)
+
+    ordered = partial(_ordered, body_id(receipt.transaction), receipt, ended_later(outcome))
+    return ("ordered", ordered), ("executed", executed)
+
+
+def _signatures(transaction: Transaction, digest: bytes) -> str:
+    witnesses = transaction.witnesses
+    expect(bool(witnesses), "the transaction carries no signature")
+    expect(len(witnesses) <= bounds.SIGNATURES_MAX, "the transaction carries too many signatures")
+    ascending = all(left.key < right.key for left, right in pairwise(witnesses))
+    expect(ascending, "the signatures are not sorted by key, each key once")
+    for witness in witnesses:
+        expect(witness.suite == SUITE_SECP256K1_EIP712, "the signature suite is not known")
+        expect(is_low_s(witness.signature), "a signature is in high-s form")
+        genuine = verify_spend(witness.key, digest, witness.signature)
+        expect(genuine, f"the signature of key {witness.key.hex()} is not genuine")
+    keys = ", ".join(witness.key.hex() for witness in witnesses)
+    return f"signed by {keys}"
+
+
+def _ordered(leaf: bytes, receipt: Receipt, waited: bool) -> str:
+    """Check that the block includes the transaction or, for a resolved held payment, has no path to
+    it.
+    """
+    if waited:
+        expect(not receipt.transaction_path, "the payment waited, so this block did not order it")
+        return "an earlier block ordered these bytes, which the outcome names"
+    root, path = receipt.block.header.tx_root, receipt.transaction_path
+    return _included("transaction", leaf, receipt.outcome.index, path, root)
+
+
+def _included(what: str, leaf: bytes, index: int, path: tuple[bytes, ...], root: bytes) -> str:
+    led_to = root_of_path(leaf, index, path)
+    expect(led_to == root, f"the path does not lead from the {what} to the block's root")
+    return f"the {what} stands at index {index} under root {root.hex()}"

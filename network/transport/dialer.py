@@ -1,0 +1,66 @@
+"""Opens a WebSocket connection to a peer, and explains connection failures.
+
+`tallystick.network.transport.peer_connections` decides when to connect, and
+`tallystick.network.transport.connection` runs the open connection.
+"""
+
+import asyncio
+
+from aiohttp import (
+    ClientConnectorError,
+    ClientOSError,
+    ClientSession,
+    ClientSSLError,
+    ClientWebSocketResponse,
+    ClientWSTimeout,
+    ServerDisconnectedError,
+    WSServerHandshakeError,
+    web,
+)
+
+from tallystick.network.handshake import HEARTBEAT_SECONDS
+from tallystick.network.transport.connection import CLOSE_SECONDS_MAX
+from tallystick.network.wire import bounds
+
+PATH = "/peer"
+DIAL_SECONDS_MAX = 3.0
+"""The timeout for TCP, TLS and the WebSocket upgrade together. Healthy nodes take about 7 ms."""
+
+
+async def connect(session: ClientSession, host: str, port: int) -> ClientWebSocketResponse[bool]:
+    """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
+    async with asyncio.timeout(DIAL_SECONDS_MAX):
+        return await session.ws_connect(
+            f"wss://{_bracketed(host)}:{port}{PATH}",
+            max_msg_size=bounds.FRAME_BYTES_MAX + 1,
+            heartbeat=HEARTBEAT_SECONDS,
+            compress=0,
+            timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS_MAX),
+        )
+
+
+def why_not(error: Exception) -> str:
+    """Return an explanation for the operator of why `connect` failed."""
+    why = f"{type(error).__name__}: {error}"
+    if isinstance(error, WSServerHandshakeError):
+        if error.status == web.HTTPForbidden.status_code:
+            return (
+                "the peer rejected this node's key; check that the key belongs to a validator or "
+                "is in the peer's list of peers"
+            )
+        if error.status == web.HTTPGone.status_code:
+            return "the peer rejected this node's key because it is no longer in the validator set"
+    if isinstance(error, ClientSSLError):
+        return f"the peer's certificate does not match the configured one ({why})"
+    if isinstance(error, ServerDisconnectedError | ClientOSError) and not isinstance(
+        error, ClientConnectorError
+    ):
+        return (
+            "the peer closed the connection; check that it has this node's current certificate "
+            f"({why})"
+        )
+    return why
+
+
+def _bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host

@@ -1,0 +1,61 @@
+"""The three error types of the system, distinguished by their cause.
+
+`Refused` means invalid input from a peer or client, and carries a reason code and data.
+`OperationalError` means an environmental failure, such as disk or network. `InvariantError` means a
+bug. Invariant checks stay enabled in production and halt the node before it signs anything.
+"""
+
+from typing import NoReturn, TypeVar
+
+from tallystick.network.wire.reason_codes import RejectReason
+
+T = TypeVar("T")
+
+
+class Refused(Exception):
+    """Raised when input is not accepted.
+
+    Attributes:
+        reason: The stable, machine-readable reason code.
+        detail: A human-readable explanation.
+        facts: Structured data about the error, such as the limit that was exceeded.
+    """
+
+    def __init__(self, reason: RejectReason, detail: str = "", **facts: object) -> None:
+        self.reason = reason
+        self.detail = detail or reason.sentence
+        self.facts = facts
+        super().__init__(f"{reason.code}: {self.detail}")
+
+
+class OperationalError(Exception):
+    """A disk, network or system failure. The operation is retried, or the process stops."""
+
+
+class InvariantError(Exception):
+    """An internal invariant was violated. The node halts before it signs anything."""
+
+    def __init__(self, sentence: str, **facts: object) -> None:
+        self.sentence = sentence
+        self.facts = facts
+        super().__init__(
+            sentence + "".join(f" {name}={value!r}" for name, value in sorted(facts.items()))
+        )
+
+
+def invariant(condition: bool, sentence: str, **facts: object) -> None:
+    """Raise `InvariantError` if `condition` is false."""
+    if not condition:
+        raise InvariantError(sentence, **facts)
+
+
+def broken(sentence: str, **facts: object) -> NoReturn:
+    """Raise `InvariantError` unconditionally."""
+    raise InvariantError(sentence, **facts)
+
+
+def present(value: T | None, sentence: str, **facts: object) -> T:
+    """Return `value`, or raise `InvariantError` if it is None."""
+    if value is None:
+        raise InvariantError(sentence, **facts)
+    return value

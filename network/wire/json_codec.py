@@ -1,0 +1,105 @@
+"""Converts structs to and from readable JSON with named fields and lowercase hex.
+
+The JSON is canonical apart from whitespace: every field appears once, in order, with no extras. A
+human reader and a program therefore always see the same value. Decoding uses a type generated from
+the struct, with bytes as fixed-length hex strings, so field limits apply, nesting is limited, and
+errors name the field.
+"""
+
+from functools import cache
+from types import GenericAlias, NoneType, UnionType
+from typing import Annotated, Any, TypeVar, get_args, get_origin
+
+import msgspec
+from msgspec import Meta, Struct
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+T = TypeVar("T", bound=Struct)
+
+
+def to_readable(value: Any) -> Any:
+    """Convert a value to JSON-compatible dicts, lists, strings and integers, with bytes as hex."""
+    if isinstance(value, Struct):
+        return {name: to_readable(getattr(value, name)) for name in value.__struct_fields__}
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, tuple):
+        return [to_readable(item) for item in value]
+    return value
+
+
+def to_json(value: Struct) -> bytes:
+    """Serialize a struct as indented JSON with a trailing newline."""
+    return msgspec.json.format(msgspec.json.encode(to_readable(value)), indent=2) + b"\n"
+
+
+def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
+    """Parse canonical JSON into a struct of `type_`.
+
+    Raises `Refused` with OVERSIZED, MALFORMED (naming the field) or NON_CANONICAL.
+    """
+    if len(data) > bytes_max:
+        raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bytes_max)
+    try:
+        twin = msgspec.json.decode(data, type=_twin_of(type_))
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+        raise Refused(RejectReason.MALFORMED, str(error)) from None
+    value: T = _from_twin(twin, type_)
+    if msgspec.json.format(data, indent=-1) != msgspec.json.encode(to_readable(value)):
+        raise Refused(
+            RejectReason.NON_CANONICAL,
+            "the JSON has duplicate or reordered keys, or unnecessary escapes",
+        )
+    return value
+
+
+@cache
+def _twin_of(type_: type[Struct]) -> type[Struct]:
+    """Return a struct type with the same fields that decodes from JSON objects instead of
+    arrays.
+    """
+    fields = [(each.name, _readable(each.type, ())) for each in msgspec.structs.fields(type_)]
+    return msgspec.defstruct(type_.__name__, fields, frozen=True, forbid_unknown_fields=True)
+
+
+def _readable(type_: Any, meta: tuple[Meta, ...]) -> Any:
+    """Return the JSON counterpart of a field type. `meta` holds the constraints collected so
+    far.
+    """
+    if get_origin(type_) is Annotated:
+        inner, *added = get_args(type_)
+        return _readable(inner, (*meta, *added))
+    if hasattr(type_, "__supertype__"):  # a NewType
+        return _readable(type_.__supertype__, meta)
+    if type_ is bytes:
+        low = max((each.min_length or 0 for each in meta), default=0)
+        high = min((each.max_length for each in meta if each.max_length is not None), default="")
+        return Annotated[str, Meta(pattern=rf"\A([0-9a-f]{{2}}){{{low},{high}}}\Z")]
+    if isinstance(type_, type) and issubclass(type_, Struct):
+        return _twin_of(type_)
+    if get_origin(type_) is tuple:
+        type_ = GenericAlias(tuple, (_readable(get_args(type_)[0], ()), ...))
+    elif get_origin(type_) is UnionType:
+        (inner,) = set(get_args(type_)) - {NoneType}
+        type_ = _readable(inner, ()) | None
+    for each in meta:
+        type_ = Annotated[type_, each]
+    return type_
+
+
+def _from_twin(value: Any, type_: Any) -> Any:
+    """Convert decoded JSON values back to the struct's own types, reversing `to_readable`."""
+    while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
+        type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
+    if value is None:
+        return None
+    if get_origin(type_) is UnionType:
+        (type_,) = set(get_args(type_)) - {NoneType}
+    if isinstance(type_, type) and issubclass(type_, Struct):
+        fields = msgspec.structs.fields(type_)
+        return type_(*(_from_twin(getattr(value, each.name), each.type) for each in fields))
+    if isinstance(value, tuple):
+        return tuple(_from_twin(item, get_args(type_)[0]) for item in value)
+    return bytes.fromhex(value) if type_ is bytes else value

@@ -1,0 +1,394 @@
+"""The reason codes for refused requests and rejected transactions.
+
+Each reason has a stable number and code, a retry flag and a message. A reason with `on_ledger`
+results from execution and appears in a receipt. The others occur before ordering, so nothing was
+accepted and no receipt exists. Codes are part of the format: add new ones, but never rename or
+renumber.
+
+Some messages appear in `tests/vectors/receipts.json`, and all are repeated in
+`js/src/reasons.js`.
+"""
+
+from dataclasses import dataclass
+from enum import Enum
+from functools import cache
+from typing import Final
+
+FIRST_BY_NUMBER: Final = 200
+"""The first reason number reserved for later releases.
+
+Files store such reasons as numbers, and every verifier accepts them.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class _Reason:
+    number: int
+    code: str
+    on_ledger: bool
+    retryable: bool
+    sentence: str
+
+
+def _refusal(number: int, code: str, sentence: str, retryable: bool = False) -> _Reason:
+    return _Reason(number, code, False, retryable, sentence)
+
+
+def _outcome(number: int, code: str, sentence: str) -> _Reason:
+    return _Reason(number, code, True, False, sentence)
+
+
+class RejectReason(Enum):
+    """The reason why a request was refused or a transaction did not settle.
+
+    Numbers below 100 are refusals before ordering. Numbers from 100 appear in receipts.
+    """
+
+    MALFORMED = _refusal(
+        1, "MALFORMED", "The data cannot be decoded in a format that this release supports."
+    )
+    OVERSIZED = _refusal(2, "OVERSIZED", "The message exceeds its size limit.")
+    NON_CANONICAL = _refusal(3, "NON_CANONICAL", "The data is not in canonical encoding.")
+    WRONG_CHAIN = _refusal(4, "WRONG_CHAIN", "The transaction was signed for a different network.")
+    WRONG_LANE = _refusal(5, "WRONG_LANE", "The transaction was signed for a different lane.")
+    PAST_DEADLINE = _refusal(
+        6,
+        "PAST_DEADLINE",
+        "The transaction's deadline (valid_until_ms) has passed, according to the ledger's time.",
+    )
+    TOO_FAR_DEADLINE = _refusal(
+        7,
+        "TOO_FAR_DEADLINE",
+        "The transaction's deadline (valid_until_ms) is further in the future than this "
+        "network allows.",
+    )
+    BAD_SIGNATURE = _refusal(
+        8, "BAD_SIGNATURE", "A signature is not valid for this transaction and public key."
+    )
+    HIGH_S_SIGNATURE = _refusal(
+        9,
+        "HIGH_S_SIGNATURE",
+        "A signature is in high-s form. Normalize it to low s, or sign again.",
+    )
+    BAD_KEY = _refusal(10, "BAD_KEY", "A public key is not a valid compressed secp256k1 key.")
+    NO_SIGNATURE = _refusal(11, "NO_SIGNATURE", "The transaction is not signed.")
+    TOO_MANY_SIGNATURES = _refusal(
+        12, "TOO_MANY_SIGNATURES", "The transaction has too many signatures."
+    )
+    UNSORTED_SIGNATURES = _refusal(
+        13,
+        "UNSORTED_SIGNATURES",
+        "Signatures must be sorted by public key, with no duplicate keys.",
+    )
+    UNKNOWN_SUITE = _refusal(
+        14, "UNKNOWN_SUITE", "This network does not support the signature suite."
+    )
+    BAD_FIELD = _refusal(15, "BAD_FIELD", "A field has an invalid value.")
+    BAD_CERTIFICATE = _refusal(
+        16, "BAD_CERTIFICATE", "The quorum certificate is invalid or has too few signatures."
+    )
+    BAD_PROOF = _refusal(17, "BAD_PROOF", "The proof does not match the certified Merkle root.")
+    ALREADY_ORDERED = _refusal(
+        18,
+        "ALREADY_ORDERED",
+        "The transaction has already been ordered. Its first receipt shows the outcome.",
+    )
+    BLOCK_TOO_LARGE = _refusal(
+        19, "BLOCK_TOO_LARGE", "The block exceeds the limit on transaction count or execution cost."
+    )
+    OVERLOADED = _refusal(20, "OVERLOADED", "The node is overloaded.", retryable=True)
+    QUOTA_SPENT = _refusal(21, "QUOTA_SPENT", "The quota has been exceeded.", retryable=True)
+    NOT_READY = _refusal(
+        22,
+        "NOT_READY",
+        "The node is not ready to accept requests.",
+        retryable=True,
+    )
+    UNAUTHENTICATED = _refusal(
+        30,
+        "UNAUTHENTICATED",
+        "Authentication failed. Provide a valid access token or client certificate.",
+    )
+    FORBIDDEN = _refusal(31, "FORBIDDEN", "The caller does not have permission for this request.")
+    NOT_FOUND = _refusal(32, "NOT_FOUND", "The requested item was not found on the ledger.")
+    BAD_REQUEST = _refusal(33, "BAD_REQUEST", "The request does not match the API specification.")
+    FOREIGN_ACCOUNT = _refusal(
+        34, "FOREIGN_ACCOUNT", "The account does not belong to the caller's bank."
+    )
+
+    NOT_CONFIRMED = _refusal(
+        35,
+        "NOT_CONFIRMED",
+        "The node could not confirm with a quorum in time that it is up to date, so nothing "
+        "was read.",
+        retryable=True,
+    )
+    NOT_LEADER = _refusal(
+        36, "NOT_LEADER", "This node is not the leader, so it cannot transfer leadership."
+    )
+    BELOW_SNAPSHOT = _refusal(
+        37,
+        "BELOW_SNAPSHOT",
+        "This node does not store transactions from blocks this old, because it joined from a "
+        "snapshot or archived them. Try another node.",
+    )
+
+    NOT_AT_THIS_LEVEL = _refusal(
+        38,
+        "NOT_AT_THIS_LEVEL",
+        "The network's protocol level does not support this transaction type yet. The "
+        "governor can upgrade the network.",
+    )
+    WRONG_LEVEL = _refusal(
+        39,
+        "WRONG_LEVEL",
+        "An upgrade must go to the next protocol level, and this release must support that level.",
+    )
+    OTHER_MEANING = _refusal(
+        40,
+        "OTHER_MEANING",
+        "The upgrade's definition of the protocol level does not match the definition in this "
+        "release.",
+    )
+    TOO_FEW_READY = _refusal(
+        41,
+        "TOO_FEW_READY",
+        "Too few validators are ready for the upgrade, or a readiness statement is invalid or "
+        "has expired.",
+    )
+    RAISE_NOT_ALONE = _refusal(
+        42, "RAISE_NOT_ALONE", "A protocol upgrade must be the only transaction in its block."
+    )
+
+    UNKNOWN_ACCOUNT = _outcome(100, "UNKNOWN_ACCOUNT", "The sending account does not exist.")
+    WRONG_KEYS = _outcome(
+        101,
+        "WRONG_KEYS",
+        "The signatures are not by the account's keys, or not exactly its threshold.",
+    )
+    ID_TAKEN = _outcome(
+        102, "ID_TAKEN", "The account has already used this id for a different transaction."
+    )
+    UNKNOWN_CREDITOR = _outcome(103, "UNKNOWN_CREDITOR", "The receiving account does not exist.")
+    UNKNOWN_ASSET = _outcome(104, "UNKNOWN_ASSET", "The asset does not exist.")
+    INSUFFICIENT_FUNDS = _outcome(
+        105, "INSUFFICIENT_FUNDS", "The balance does not cover the amount."
+    )
+    NOT_ISSUER = _outcome(106, "NOT_ISSUER", "Only the asset's issuer can issue it.")
+    SUPPLY_CAP = _outcome(
+        107, "SUPPLY_CAP", "Issuing this amount would exceed the asset's supply cap."
+    )
+    NOT_PERMITTED = _outcome(
+        108, "NOT_PERMITTED", "The account does not have permission for this transaction."
+    )
+    SAME_ACCOUNT = _outcome(109, "SAME_ACCOUNT", "The payer and the payee are the same account.")
+    SETTLE_BY_PASSED = _outcome(
+        110, "SETTLE_BY_PASSED", "settle_by_ms had passed when the block was made."
+    )
+    CAP_PER_PAYMENT = _outcome(
+        120, "CAP_PER_PAYMENT", "The amount exceeds the limit for a single payment (rule R01)."
+    )
+    ROLLING_TOTAL = _outcome(
+        121,
+        "ROLLING_TOTAL",
+        "The payments of the last 24 hours and this one exceed the limit (rule R04).",
+    )
+    MISSING_RULE = _outcome(
+        122,
+        "MISSING_RULE",
+        "No AML limit is set for this asset and tier, so payments are not allowed.",
+    )
+    UNKNOWN_MEMBER = _outcome(
+        130, "UNKNOWN_MEMBER", "The id does not belong to a validator in the current epoch."
+    )
+    UNKNOWN_SPARE = _outcome(
+        131, "UNKNOWN_SPARE", "The id is not an approved spare id of this participant."
+    )
+    MEMBER_ID_USED = _outcome(
+        132,
+        "MEMBER_ID_USED",
+        "The id is already assigned to a current validator, a former validator or a spare. "
+        "Ids cannot be reused.",
+    )
+    MEMBER_KEY_USED = _outcome(
+        133,
+        "MEMBER_KEY_USED",
+        "The vote key or TLS key belongs to a current or former validator. Keys cannot be reused.",
+    )
+    MEMBER_COUNT = _outcome(
+        134,
+        "MEMBER_COUNT",
+        "The change would leave an invalid number of validators. A network needs 1 to 64, and "
+        "PBFT does not allow 2 or 3.",
+    )
+    EPOCH_CLOSING = _outcome(
+        135,
+        "EPOCH_CLOSING",
+        "Another validator set change in this block ends the epoch. Sign and submit this "
+        "change again for the next epoch.",
+    )
+    UNKNOWN_PARTICIPANT = _outcome(
+        136, "UNKNOWN_PARTICIPANT", "The participant does not exist on this ledger."
+    )
+    TOO_MANY_SPARES = _outcome(
+        137, "TOO_MANY_SPARES", "The change would exceed the limit on unused spare ids."
+    )
+    TOO_MANY_EPOCHS = _outcome(
+        139,
+        "TOO_MANY_EPOCHS",
+        "The network has reached the maximum number of validator set changes that a receipt "
+        "can prove.",
+    )
+
+    BAD_VOTE_KEY = _outcome(140, "BAD_VOTE_KEY", "A vote key is not a valid Ed25519 public key.")
+    BAD_CHECKPOINT_KEY = _outcome(
+        141,
+        "BAD_CHECKPOINT_KEY",
+        "A checkpoint key is missing, belongs to another validator, or has an invalid proof "
+        "of possession.",
+    )
+
+    STALE = _outcome(
+        150,
+        "STALE",
+        "A value that this change replaces was modified after the change was prepared. "
+        "Prepare the change again.",
+    )
+    UNKNOWN_HOLDER = _outcome(
+        151, "UNKNOWN_HOLDER", "The account that would receive the role or tier does not exist."
+    )
+    UNKNOWN_ROLE = _outcome(152, "UNKNOWN_ROLE", "The role does not exist on this ledger.")
+    UNKNOWN_RULE = _outcome(
+        153,
+        "UNKNOWN_RULE",
+        "This ledger does not support the AML rule, or the limit is not valid for it.",
+    )
+    ASSET_EXISTS = _outcome(154, "ASSET_EXISTS", "The asset already exists.")
+    MISSING_LIMITS = _outcome(
+        155,
+        "MISSING_LIMITS",
+        "A new asset needs limits for rules R01 and R04 in at least one tier. Without them, "
+        "every payment in it would be rejected.",
+    )
+    TOO_MANY_ASSETS = _outcome(
+        156, "TOO_MANY_ASSETS", "The change would exceed the maximum of 64 assets."
+    )
+    TOO_MANY_LIMITS = _outcome(
+        157, "TOO_MANY_LIMITS", "The change would exceed the maximum of 1,000 AML limits."
+    )
+    GOVERNOR_ACTIVE = _outcome(
+        158,
+        "GOVERNOR_ACTIVE",
+        "The successor cannot take over until the governor has been inactive for the "
+        "configured period.",
+    )
+
+    DENIED = _outcome(
+        160,
+        "DENIED",
+        "The payer's bank denied the held payment. The reserved funds were returned to the payer.",
+    )
+    CANCELLED = _outcome(
+        161,
+        "CANCELLED",
+        "The payer cancelled the held payment. The reserved funds were returned to the payer.",
+    )
+    NOT_WAITING = _outcome(
+        162,
+        "NOT_WAITING",
+        "This bank has no such held payment. It may have been resolved, have expired, or have "
+        "been held only in this same block.",
+    )
+    KEYS_REPLACED = _outcome(
+        163,
+        "KEYS_REPLACED",
+        "The payer's keys were replaced while the payment was held, so it is no longer "
+        "authorized. The reserved funds were returned to the payer.",
+    )
+    TOO_MANY_WAITING = _outcome(
+        164, "TOO_MANY_WAITING", "The account already has the maximum of 1,000 held payments."
+    )
+    NOBODY_DECIDED = _outcome(
+        165,
+        "NOBODY_DECIDED",
+        "Nobody let the payment go before its deadline; its money is free again.",
+    )
+    OWN_PAYMENT = _outcome(
+        166,
+        "OWN_PAYMENT",
+        "A payment cannot be released by the account or key that signed it. Another reviewer "
+        "must release it.",
+    )
+    SECOND_PERSON = _outcome(
+        167,
+        "SECOND_PERSON",
+        "This payment requires dual approval, and this account or key has already approved "
+        "it. A second reviewer must release it.",
+    )
+    NOT_APPROVED = _outcome(
+        168, "NOT_APPROVED", "The account is not the approved service for this type of attestation."
+    )
+
+    A_PERSON_DECIDES = _outcome(
+        169,
+        "A_PERSON_DECIDES",
+        "The payment is held for manual review by the payer's bank. Its funds are reserved in "
+        "the meantime.",
+    )
+    PAYMENT_DIFFERS = _outcome(
+        170,
+        "PAYMENT_DIFFERS",
+        "The payee, asset or amount in the decision does not match the held payment.",
+    )
+
+    @property
+    def number(self) -> int:
+        """The stable number that outcomes store."""
+        return self.value.number
+
+    @property
+    def code(self) -> str:
+        """The stable code, such as "INSUFFICIENT_FUNDS"."""
+        return self.value.code
+
+    @property
+    def on_ledger(self) -> bool:
+        """Whether the reason results from execution and appears in a receipt."""
+        return self.value.on_ledger
+
+    @property
+    def retryable(self) -> bool:
+        """Whether the same request may succeed if it is sent again later."""
+        return self.value.retryable
+
+    @property
+    def sentence(self) -> str:
+        """A human-readable explanation of the reason."""
+        return self.value.sentence
+
+
+BY_NUMBER = {reason.number: reason for reason in RejectReason}
+BY_CODE = {reason.code: reason for reason in RejectReason}
+
+
+def reason_of(number: int) -> RejectReason | None:
+    """Return the `RejectReason` with this number, or None for 0 and for numbers that are never
+    used.
+
+    A number reserved for later releases gives a placeholder whose code contains the number.
+    """
+    return BY_NUMBER.get(number) or (_later(number) if number >= FIRST_BY_NUMBER else None)
+
+
+@cache
+def _later(number: int) -> RejectReason:
+    """Create a placeholder member for a reason number from a later release.
+
+    `enum.Flag` creates unnamed members in the same way. The cache holds at most 65,336 entries.
+    """
+    later = object.__new__(RejectReason)
+    later._name_ = f"REASON_{number}"
+    later._value_ = _outcome(
+        number, later._name_, "This release does not know the reason; a newer one says it in words."
+    )
+    return later

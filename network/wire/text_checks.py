@@ -1,0 +1,99 @@
+"""Character classification and text normalization that do not depend on the Python version.
+
+`str.isprintable`, `str.isspace` and similar methods use the interpreter's Unicode tables, which
+change between releases. Code that signs, hashes or validates text must use this module instead, or
+validators could disagree about the same bytes.
+"""
+
+from bisect import bisect_right
+from functools import cache
+from typing import Final
+from unicodedata import normalize
+
+from tallystick.network.wire.printable_chars import PRINTABLE, YOUNG
+
+WHITE_SPACE: Final = frozenset(
+    "\t\n\v\f\r\x1c\x1d\x1e\x1f \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
+    "\u2028\u2029\u202f\u205f\u3000"
+)
+
+UNSEEN: Final = frozenset("\u00ad\u061c\u200b\u200c\u200d\u200e\u200f\u2060\ufeff")
+"""Invisible characters that users type or paste unknowingly.
+
+They include soft hyphens, Persian half-spaces and direction marks.
+"""
+
+TURNING: Final = frozenset("\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069")
+"""Bidirectional control characters, which can also change the direction of adjacent text."""
+
+
+@cache
+def _edges(stretches: str) -> tuple[int, ...]:
+    """Parse code point ranges into a sorted tuple of boundaries.
+
+    A code point is in a range if an odd number of boundaries are less than or equal to it.
+    """
+    edges: list[int] = []
+    for stretch in stretches.split():
+        first, _, last = stretch.partition("-")
+        edges += (int(first, 16), int(last or first, 16) + 1)
+    return tuple(edges)
+
+
+def is_printable(text: str) -> bool:
+    """Return whether every character of `text` is printable or a space."""
+    edges = _edges(PRINTABLE)
+    return all(bisect_right(edges, ord(letter)) % 2 for letter in text)
+
+
+def has_young_letters(text: str) -> bool:
+    """Return whether `text` has a character that is newer than Unicode 14.0.
+
+    Release 0.1.0 on Python 3.11 treats such characters as non-printable.
+    """
+    edges = _edges(YOUNG)
+    return any(bisect_right(edges, ord(letter)) % 2 for letter in text)
+
+
+def is_name(text: str) -> bool:
+    """Return whether `text` is a valid name: printable, with no leading or trailing space."""
+    return is_printable(text) and not text.startswith(" ") and not text.endswith(" ")
+
+
+def is_code(text: str) -> bool:
+    """Return whether `text` is non-empty and contains only A to Z and 0 to 9."""
+    return text != "" and _CODE.issuperset(text)
+
+
+def plain(text: str) -> str:
+    """Normalize a payment reference for comparison and hashing.
+
+    Removes invisible and bidirectional control characters, applies NFKC, collapses whitespace to
+    single spaces and trims both ends.
+
+    Python's own table is safe here, because Unicode never changes the normal form of an assigned
+    character. Callers reject characters that are not assigned in every supported Python version
+    (see `has_young_letters`).
+    """
+    if text.isascii() and WHITE_SPACE.isdisjoint(text):
+        return text
+    seen = "".join(each for each in text if each not in UNSEEN and each not in TURNING)
+    spaced = "".join(" " if each in WHITE_SPACE else each for each in normalize("NFKC", seen))
+    return " ".join(filter(None, spaced.split(" ")))
+
+
+def trimmed(text: str) -> str:
+    """Return `text` without leading and trailing whitespace."""
+    return text.strip(_BLANKS)
+
+
+def small(text: str) -> str:
+    """Return `text` with ASCII letters converted to lowercase and all other characters
+    unchanged.
+    """
+    return text.translate(_SMALL)
+
+
+_BLANKS: Final = "".join(sorted(WHITE_SPACE))
+_CODE: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789")
+_SMALL: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}

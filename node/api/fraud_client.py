@@ -1,0 +1,260 @@
+"""Asks the bank's fraud service for a score before a payment that may wait is ordered (rule R28).
+
+The service answers with a signed transaction, which is ordered before the payment. If it is down, slow or wrong, the payment goes its way without a score, and the ledger's rule says what that
+means: nothing stands still. Not here: what a score is (`services.fraud`), what the rule makes of it (`contracts.fraud_score`).
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Annotated, Final, Protocol
+
+import aiohttp
+import msgspec
+import structlog
+from msgspec import Meta, Struct
+from prometheus_client import CollectorRegistry, Counter, Histogram
+
+from tallystick.contracts.aml.active_limits import active_rules
+from tallystick.network.proofs.governance_records import ROLE, RULES_KEY, SERVICES, role_key
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions import Attest, Payment, Subject
+from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
+from tallystick.node.api.ports import AccountView, Ledger, Submitter
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Wait
+
+ORDERED_S: Final = 2.0
+"""How long a payment waits until the score stands on the ledger: a block, usually."""
+LEFT_MIN_S: Final = 0.5
+"""The time that a score took is part of the time that the client named, but the payment itself keeps so much of it."""
+TOGETHER_MAX: Final = 40
+"""Payments of several requests in one question: the service scores so many in time."""
+ANSWER_BYTES_MAX: Final = 2**20
+PATH: Final = "/v1/scores"
+_WORDS_MAX: Final = 200
+_SECONDS: Final = (0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05)
+
+log = structlog.get_logger("scores")
+
+
+class Rules(Protocol):
+    """What the ledger says about scores."""
+
+    def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
+        """Return those of a client's transactions that want a score, each with how many ms it may wait for one. `bank` None: he may act for any."""
+
+    def speaker(self) -> bytes | None:
+        """Return the account whose scores count; None if nobody has the role."""
+
+
+class Question(Struct, frozen=True):
+    """What a node sends, in msgpack. The answer is a list of signed transactions `Attest`."""
+
+    now_ms: Annotated[int, Meta(ge=0, lt=2**53)]
+    """The node's clock: a ledger without payments has no newer time than its last block."""
+    payments: list[bytes]
+
+
+class ScoredSubmitter:
+    """Implements `ports.Submitter` in front of the driver."""
+
+    def __init__(
+        self,
+        node: Submitter,
+        service: str,
+        rules: Rules,
+        now_ms: Callable[[], int],
+        registry: CollectorRegistry,
+    ) -> None:
+        """`service`: its address, such as http://127.0.0.1:7692."""
+        self._node = node
+        self._url = service.rstrip("/") + PATH
+        self._rules = rules
+        self._now_ms = now_ms
+        asked = Counter(
+            "tallystick_scores",
+            "Payments for which the rules wanted a score.",
+            ["result"],
+            registry=registry,
+        )
+        self._scored, self._missing = asked.labels("scored"), asked.labels("missing")
+        self._waited = Histogram(
+            "tallystick_score_wait_seconds",
+            "How long the node waited for the fraud service.",
+            buckets=_SECONDS,
+            registry=registry,
+        )
+        self._session: aiohttp.ClientSession | None = None
+        self._fault = ""
+        self._gathered: dict[bytes, int] = {}
+        self._round: asyncio.Task[None] | None = None
+        """Will ask about `_gathered`; None: it has begun, and later payments begin another."""
+        self._rounds: set[asyncio.Task[None]] = set()
+
+    @property
+    def has_room(self) -> bool:
+        return self._node.has_room
+
+    async def submit(
+        self,
+        bodies: Sequence[bytes],
+        wait: Wait,
+        participant: ParticipantId | None,
+        timeout_s: float,
+    ) -> tuple[Answer, ...]:
+        """See `ports.Submitter`."""
+        if payments := self._rules.wanted(bodies, participant):
+            began_s = time.monotonic()
+            await asyncio.shield(self._round_with(payments))
+            timeout_s = max(timeout_s - (time.monotonic() - began_s), min(timeout_s, LEFT_MIN_S))
+        return await self._node.submit(bodies, wait, participant, timeout_s)
+
+    def _round_with(self, payments: Mapping[bytes, int]) -> asyncio.Task[None]:
+        """Return what scores these payments, together with all that arrive in this turn of the loop: the busier the node, the fewer questions."""
+        if self._round is None or len(self._gathered) + len(payments) > TOGETHER_MAX:
+            self._gathered = {}
+            self._round = asyncio.create_task(self._score(self._gathered))
+            self._rounds.add(self._round)
+            self._round.add_done_callback(self._rounds.discard)
+        self._gathered |= payments
+        return self._round
+
+    async def close(self) -> None:
+        await asyncio.gather(*self._rounds)
+        if self._session is not None:
+            await self._session.close()
+
+    async def _score(self, payments: Mapping[bytes, int]) -> None:
+        """Put the scores of these payments on the ledger, count those that stand there, and log when and why some do not."""
+        if payments is self._gathered:
+            self._round = None
+        try:
+            scored, fault = await self._ordered(await self._said(payments))
+        except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach the payment
+            scored, fault = 0, str(error) or "it takes too long"
+        self._scored.inc(scored)
+        self._missing.inc(len(payments) - scored)
+        if fault and fault != self._fault:
+            log.warning("no scores", service=self._url, why=fault)
+        self._fault = fault
+
+    async def _said(self, payments: Mapping[bytes, int]) -> list[bytes]:
+        """Return what the service says of these payments within the shortest of their times."""
+        question, began_s = Question(self._now_ms(), list(payments)), time.monotonic()
+        try:
+            async with asyncio.timeout(min(payments.values()) / 1000):
+                return (await self._asked(msgspec.msgpack.encode(question)))[: len(payments)]
+        finally:
+            self._waited.observe(time.monotonic() - began_s)
+
+    async def _ordered(self, said: Sequence[bytes]) -> tuple[int, str]:
+        """Submit statements. Returns how many stand on the ledger, and why the first other one does not."""
+        speaker = self._rules.speaker()
+        # They pass the node's gate under no bank's name, so they must be nothing but scores that count.
+        for each in map(TRANSACTION.decode, said):
+            if not isinstance(each, Attest) or each.subject != Subject.SCORE:
+                return 0, "it answers with something else than scores"
+            if each.account != speaker:
+                return 0, f"its account {each.account.hex()} does not have the role `score`"
+        answers = await self._node.submit(said, Wait.FINAL, None, ORDERED_S) if said else ()
+        others = [each.reason for each in answers if each.state != "final"]
+        if not others:
+            return len(answers), ""
+        why = f"refused: {others[0].code}" if others[0] else f"not ordered within {ORDERED_S:g} s"
+        return len(answers) - len(others), f"what it has signed is {why}"
+
+    async def _asked(self, body: bytes) -> list[bytes]:
+        if self._session is None:
+            self._session = aiohttp.ClientSession()
+        async with self._session.post(self._url, data=body, allow_redirects=False) as response:
+            answer = bytearray()
+            while more := await response.content.read(ANSWER_BYTES_MAX - len(answer)):
+                answer += more
+        if response.status != HTTPStatus.OK:
+            words = answer[:_WORDS_MAX].decode(errors="replace")
+            raise OperationalError(f"it answers {response.status}: {words}")
+        return msgspec.msgpack.decode(answer, type=list[bytes])
+
+
+class ScoredPayments:
+    """Implements `Rules` by the rule for each payer's tier. It reads the rules once for each block."""
+
+    def __init__(self, reader: Callable[[], Ledger], digest: Callable[[Payment], bytes]) -> None:
+        self._reader, self._digest = reader, digest
+        self._height = 0  # genesis asks for no scores, and has no block that proves its rules
+        self._within_ms: dict[tuple[str, int], int] = {}
+        self._speaker: bytes | None = None
+
+    def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
+        """See `Rules`. The service counts each question for the payer's next payment, so none is asked that the node would not order anew."""
+        payments = {raw: found for raw in bodies if (found := _payment_in(raw)) is not None}
+        if not payments:
+            return {}
+        reader = self._reader()
+        rules, wanted = self._rules(reader), {}
+        for raw, payment in payments.items():
+            payer = reader.account(payment.account) if rules else None
+            if payer is None or bank not in (None, payer.participant):
+                continue
+            within_ms = rules.get((payment.asset, payer.tier))
+            if within_ms and _has_his_keys(payment, payer) and self._is_open(payment, reader):
+                wanted[raw] = within_ms
+        return wanted
+
+    def speaker(self) -> bytes | None:
+        """See `Rules`."""
+        self._rules(self._reader())
+        return self._speaker
+
+    def _is_open(self, payment: Payment, reader: Ledger) -> bool:
+        """Return whether it may still be ordered: its deadline has not passed, and it is no repeat. An old id may be free again."""
+        if payment.valid_until_ms < reader.time_ms:
+            return False
+        taken = reader.locate(payment.account, payment.id)
+        return taken is None or taken.digest != self._digest(payment)
+
+    def _rules(self, reader: Ledger) -> Mapping[tuple[str, int], int]:
+        """Return how many ms a payment waits for its score, by asset and tier."""
+        if reader.height != self._height:
+            rules, role = (reader.proven(key).value for key in (RULES_KEY, _ROLE_KEY))
+            active = active_rules(rules, reader.height + 1)
+            self._height = reader.height
+            self._speaker = None if role is None else ROLE.decode(role).holder
+            self._within_ms = {
+                key: each.score.rule.within_ms for key, each in active.items() if each.score
+            }
+        return self._within_ms
+
+
+def asking(
+    service: str,
+    node: Submitter,
+    rules: Rules,
+    now_ms: Callable[[], int],
+    registry: CollectorRegistry,
+) -> ScoredSubmitter | None:
+    """Return what asks this service before it submits to the node; None if no service is named."""
+    return ScoredSubmitter(node, service, rules, now_ms, registry) if service else None
+
+
+_ROLE_KEY: Final = role_key(SERVICES[Subject.SCORE])
+_PAYMENT: Final = NUMBER_OF[Payment]
+
+
+def _payment_in(raw: bytes) -> Payment | None:
+    """Return the payment that may wait which these bytes are, or None. What is malformed is refused elsewhere."""
+    if begins_with(raw, _PAYMENT):
+        with suppress(Refused):
+            payment = TRANSACTION.decode(raw)
+            return payment if isinstance(payment, Payment) else None
+    return None
+
+
+def _has_his_keys(payment: Payment, payer: AccountView) -> bool:
+    """Return whether it names the keys that may spend. The service checks the signatures, which takes longer."""
+    keys = {each.key for each in payment.witnesses}
+    return len(keys) == payer.threshold and keys.issubset(payer.keys)

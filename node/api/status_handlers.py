@@ -1,0 +1,193 @@
+"""Serves the node's status, health, readiness and metrics, the hand-over of leadership, and two documents (genesis,
+OpenAPI).
+
+Ready means that transactions sent here will be settled: the node has caught up, a quorum of members is connected,
+and it has not halted.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+import structlog
+from aiohttp import web
+
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST, meaning_of
+from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api import schemas
+from tallystick.node.api.dependencies import PARTS, ApiParts
+from tallystick.node.api.diagnostics import lag
+from tallystick.node.api.metrics import metrics_answer
+from tallystick.node.api.ports import StatusView
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.middleware import PRINCIPAL
+
+log = structlog.get_logger("tallystick.operations")
+
+OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
+"""The encoded document for the routes that this app serves, made once."""
+
+
+def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
+    """Return the reasons why clients should use another node, one sentence each; empty if this one is ready."""
+    status = parts.node.status()
+    missing: list[str] = []
+    if status.halted is not None:
+        missing.append(f"halted: {status.halted}")
+    missing += lag(status, parts.now_ms(), parts.ready_lag_ms)
+    missing += parts.machine()
+    members = parts.network.members
+    if parts.audit is None and status.node not in members:
+        missing.append(
+            f"node {status.node} does not vote in epoch {status.epoch}: it takes no work"
+        )
+    if lacking := members_missing(parts, status):
+        wanted = members.quorum if parts.audit is None else 1
+        missing.append(f"{wanted - lacking} of {len(members)} members are up, {wanted} are needed")
+    if parts.audit is not None and (divergence := parts.audit().divergence) is not None:
+        missing.append(f"divergence: {divergence}")
+    return tuple(missing)
+
+
+def members_missing(parts: ApiParts, status: StatusView) -> int:
+    """Return how many more members must be connected before this node can take part: a quorum with itself, or one for an observer."""
+    members = parts.network.members
+    up = {*status.peers_up, status.node}
+    wanted = members.quorum if parts.audit is None else 1
+    return max(0, wanted - sum(1 for member in members.ids if member in up))
+
+
+async def status(request: web.Request) -> web.Response:
+    """Route `status`: the node's height, view, peers and readiness."""
+    parts = request.app[PARTS]
+    now, network = parts.node.status(), parts.network
+    audit = None if parts.audit is None else parts.audit()
+    up: Sequence[int] = now.peers_up
+    answer = schemas.StatusResponse(
+        network=network.genesis.name,
+        chain=network.chain,
+        genesis_hash=network.hash.hex(),
+        node=now.node,
+        role="member" if audit is None else "observer",
+        engine=now.engine,
+        epoch=now.epoch,
+        view=now.view,
+        leader=now.leader,
+        height=now.height,
+        first=now.first,
+        link=now.link.hex(),
+        state_root=now.state_root.hex(),
+        block_time_ms=now.block_time_ms,
+        pool_size=now.pool_size,
+        in_flight=now.in_flight,
+        peers_up=sorted(up),
+        members=[
+            schemas.Member(id=m.id, name=m.name, up=None if m.id == now.node else m.id in up)
+            for m in network.voters
+        ],
+        waiting_for=now.waiting_for,
+        alarm=now.alarm,
+        halted=now.halted,
+        ready=not missing_for_ready(parts),
+        release=parts.version,
+        level=parts.node.reader.level,
+        level_newest=NEWEST,
+        audit=None
+        if audit is None
+        else schemas.Audit(
+            lag_ms=audit.lag_ms,
+            blocks_executed=audit.blocks_executed,
+            divergence=audit.divergence,
+        ),
+    )
+    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+
+
+async def hand_over(request: web.Request) -> web.Response:
+    """Route `hand_over`: lets another member lead. Always logs who asked, and the result."""
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    text = request.query.get("to")
+    if text is not None and not (text.isascii() and text.isdecimal() and len(text) <= 5):
+        raise Refused(RejectReason.BAD_REQUEST, "to is a member's number.")
+    to = None if text is None else NodeId(int(text))
+    if to is not None and (to not in parts.network.members or to == parts.node.status().node):
+        raise Refused(RejectReason.BAD_REQUEST, f"{to} is no other member's number.")
+    told = log.bind(operation="hand-over", principal=principal.name, to=to)
+    try:
+        leading = present(parts.leading, "a member without a driver")
+        done = await leading.hand_over(to)
+    except Refused as refused:
+        told.warning("operation", outcome=refused.reason.code)
+        raise
+    now = parts.node.status()
+    told.warning("operation", outcome="done" if done else "nobody took over", leader=now.leader)
+    answer = schemas.HandOverResponse(handed_over=done, leader=now.leader, view=now.view)
+    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+
+
+async def ready(request: web.Request) -> web.Response:
+    """Route `ready`. Who may submit asks for the governor only: others have no use for the answer."""
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    banks = (None, parts.network.genesis.governor)  # None: the token speaks for any bank
+    is_governor = principal.participant in banks and not principal.accounts
+    if Scope.OPERATE not in principal.scopes and not is_governor:
+        raise Refused(
+            RejectReason.FORBIDDEN, "This needs the scope operate, or the governor's token."
+        )
+    text = request.query.get("level", "")
+    if not (text.isascii() and text.isdecimal() and len(text) <= 5):
+        raise Refused(RejectReason.BAD_REQUEST, "level is the number of the network's next level.")
+    number = int(text)
+    if number not in LEVELS:
+        sentence = f"This node's release, {parts.version}, knows levels up to {NEWEST}: install a newer one."
+        raise Refused(RejectReason.WRONG_LEVEL, sentence)
+    said = await present(parts.leading, "a member without a driver").ready_for(number)
+    log.warning(
+        "operation", operation="ready", principal=principal.name, to=number, outcome="signed"
+    )
+    answer = schemas.ReadyForLevelResponse(
+        member=said.member,
+        level=number,
+        meaning=meaning_of(LEVELS[number]).hex(),
+        until_ms=said.until_ms,
+        signature=said.signature.hex(),
+    )
+    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+
+
+async def genesis(request: web.Request) -> web.Response:
+    """Route `genesis`: the genesis file as `tallystick network init` wrote it."""
+    body = genesis_to_json(request.app[PARTS].network.genesis)
+    return web.Response(body=body, content_type="application/json")
+
+
+async def healthz(request: web.Request) -> web.Response:
+    """Route `healthz`: 200 unless the node has halted."""
+    halted = request.app[PARTS].node.status().halted
+    if halted is not None:
+        raise Refused(RejectReason.NOT_READY, f"The node has halted: {halted}")
+    return web.json_response({"status": "ok"})
+
+
+async def readyz(request: web.Request) -> web.Response:
+    """Route `readyz`: 200 if the node is ready, else 503 with the reasons."""
+    missing = missing_for_ready(request.app[PARTS])
+    answer = {"ready": not missing, "missing": list(missing)}
+    return web.json_response(answer, status=503 if missing else 200)
+
+
+async def metrics(request: web.Request) -> web.Response:
+    """Route `metrics`."""
+    return metrics_answer(request, request.app[PARTS].registry)
+
+
+async def openapi(request: web.Request) -> web.Response:
+    """Route `openapi`: the description of this API."""
+    return web.Response(body=request.app[OPENAPI], content_type="application/json")
+
+
+def encode_document(document: object) -> bytes:
+    """Return the document as JSON bytes."""
+    return msgspec.json.encode(document)

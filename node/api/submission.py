@@ -1,0 +1,349 @@
+"""Serves POST /v1/transactions: takes transactions as JSON, for people and SDKs, or as msgpack, which is faster, for
+many at once.
+
+Decided here: the form of both, the quotas, and the answers to a single refusal and to a flood. Not here: whether a
+transaction is valid (`node.core.mempool.admission`), and whether this principal may submit it: the core is told the
+participant, and refuses with FOREIGN_ACCOUNT.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+from aiohttp import web
+from msgspec import Meta, Struct
+from pydantic import BaseModel, ValidationError
+
+from tallystick.network.proofs.json_format import receipt_to_document
+from tallystick.network.proofs.receipts import without_findings
+from tallystick.network.wire import bounds as wire_bounds
+from tallystick.network.wire.errors import Refused, invariant, present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
+from tallystick.node.api import schemas
+from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts, Network
+from tallystick.node.api.duplicate_lookup import LATER, with_what_stands
+from tallystick.node.api.outcome_summary import became
+from tallystick.node.api.schemas import TransactionsRequest
+from tallystick.node.api.submission_log import log_many, log_one, log_refused
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Wait
+from tallystick.server import bounds
+from tallystick.server.auth.tokens import Principal
+from tallystick.server.http.error_responses import OVERLOAD, TooManyTransactions, not_now, problem
+from tallystick.server.http.middleware import PRINCIPAL
+
+M = TypeVar("M", bound=BaseModel)
+
+JSON: Final = "application/json"
+MSGPACK: Final = "application/msgpack"
+STATES: Final = {"refused": 0, "received": 1, "accepted": 2, "final": 3, "pending": 4}
+REQUEST_MAX: Final = "Tallystick-Transactions-Max"
+"""Header that says how many transactions one request of this client may have; sent if a request had more."""
+RESULTS_AT_ONCE: Final = 64
+"""JSON results made in one turn of the loop: about 3 ms."""
+_WAITS: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
+
+
+class BulkRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The request in msgpack: [wait, timeout_ms, [transaction, ...]]."""
+
+    wait: Annotated[int, Meta(ge=1, le=3)]
+    timeout_ms: Annotated[int, Meta(ge=0, le=bounds.TIMEOUT_MS_MAX)]
+    transactions: Annotated[
+        list[bytes], Meta(min_length=1, max_length=bounds.REQUEST_TRANSACTIONS_MAX)
+    ]
+
+
+_decode_bulk = msgspec.msgpack.Decoder(BulkRequest).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+async def submit(request: web.Request) -> web.Response:
+    """Route `submit`: takes transactions, waits for the state that the client asks for, and returns one result for
+    each."""
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    kind = request.content_type
+    if kind not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
+        return problem(
+            RejectReason.BAD_REQUEST,
+            f"Send {JSON} or {MSGPACK}, without Content-Encoding.",
+            status=415,
+        )
+    bulky = kind == MSGPACK
+    if bulky:
+        # Refuse before reading the body: under a flood an answer must cost next to nothing.
+        _refuse_when_full(parts)
+    length = request.content_length
+    # A body without a length may be as long as the bound; beyond it aiohttp stops reading.
+    size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
+    with parts.quotas.reading.of(principal.name, max(1, size)):
+        body = await read_body(request)
+    # The body stays in memory until the answer is made, which may take a minute.
+    with parts.quotas.reading.of(principal.name, len(body)):
+        try:
+            return await (_bulk_answer if bulky else _json_answer)(request, body)
+        except Refused as refused:
+            log_refused(principal.name, refused)
+            raise
+
+
+async def _bulk_answer(request: web.Request, body: bytes) -> web.Response:
+    """Answer a request in msgpack. If it has more transactions than any quota allows, as many as fit now are taken:
+    older wallets send 500 at once, and send the rest again."""
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    _refuse_when_full(parts)  # the node may have filled up while the body arrived
+    bulk = _bulk(body)
+    count, most = len(bulk.transactions), parts.quotas.request_max(principal.participant)
+    answers = await _answers(
+        request, bulk.transactions, Wait(bulk.wait), bulk.timeout_ms, in_part=count > most
+    )
+    response = overload_problem(answers) or await _binary(request, answers)
+    log_many(principal.name, answers)
+    if count > most:
+        response.headers[REQUEST_MAX] = str(most)
+    return response
+
+
+async def _json_answer(request: web.Request, body: bytes) -> web.Response:
+    once = _wants_batches_once(request)
+    asked = body_of(body, TransactionsRequest)
+    raws = [bytes.fromhex(text.removeprefix("0x")) for text in asked.transactions]
+    answers = await _answers(request, raws, _WAITS[asked.wait], asked.timeout_ms)
+    if refusal := overload_problem(answers):
+        return refusal
+    results: list[schemas.TransactionResult] = []
+    batches: dict[bytes, schemas.Batch] = {}
+    room = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    for number, (raw, answer) in enumerate(zip(raws, answers, strict=True), start=1):
+        if answer.batch and answer.batch not in batches:
+            batches[answer.batch] = _batch(answer)
+        told = answer if room > 0 else _without_receipt(answer)
+        batch = None if once else batches.get(answer.batch)
+        result = await result_of(request, raw, told, batch)
+        if result.receipt is not None:
+            room -= len(msgspec.json.encode(result.receipt))
+        results.append(result)
+        if not number % RESULTS_AT_ONCE:
+            await asyncio.sleep(0)
+    if len(answers) == 1:
+        log_one(request[PRINCIPAL].name, results[0])
+    else:
+        log_many(request[PRINCIPAL].name, answers)
+    if len(answers) == 1 and answers[0].state == "refused":
+        return _single_refusal(answers[0], results[0])
+    if once:
+        short = schemas.ShortTransactionsResponse(results=results, batches=list(batches.values()))
+        return web.Response(text=short.model_dump_json(), content_type=JSON)
+    text = schemas.TransactionsResponse(results=results).model_dump_json()
+    return web.Response(text=text, content_type=JSON)
+
+
+def _wants_batches_once(request: web.Request) -> bool:
+    match request.query.get("batches", "each"):
+        case "each":
+            return False
+        case "once":
+            return True
+    raise Refused(RejectReason.BAD_REQUEST, "batches is each or once.")
+
+
+def _batch(answer: Answer) -> schemas.Batch:
+    return schemas.Batch.model_construct(
+        batch=answer.batch.hex(),
+        holders=[
+            schemas.Holder(node=node, signature=signed.hex()) for node, signed in answer.holders
+        ],
+        siblings=[body_id.hex() for body_id in answer.siblings],
+    )
+
+
+def _refuse_when_full(parts: ApiParts) -> None:
+    """Raise `Refused(OVERLOADED)` while the node takes nothing new; aiohttp discards the rest of the body."""
+    if not present(parts.submitter, "a submit route without a submitter").has_room:
+        raise Refused(RejectReason.OVERLOADED)
+
+
+async def read_body(request: web.Request) -> bytes:
+    """Return the whole body. Answers 408 if it does not arrive within `BODY_READ_S`; aiohttp answers 413 above
+    `BODY_BYTES_MAX`."""
+    try:
+        async with asyncio.timeout(bounds.BODY_READ_S):
+            return await request.read()
+    except TimeoutError:
+        raise web.HTTPRequestTimeout from None
+
+
+def body_of(body: bytes, shape: type[M]) -> M:
+    """Return a request's JSON. Raises `Refused(BAD_REQUEST)`, which names its first fault."""
+    try:
+        return shape.model_validate_json(body)
+    except ValidationError as error:
+        first = error.errors(include_url=False, include_input=False)[0]
+        where = ".".join(str(step) for step in first["loc"]) or "body"
+        raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
+
+
+def _bulk(body: bytes) -> BulkRequest:
+    try:
+        return _decode_bulk(body)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
+
+
+async def _answers(
+    request: web.Request, raws: Sequence[bytes], wait: Wait, timeout_ms: int, in_part: bool = False
+) -> tuple[Answer, ...]:
+    """Submit the transactions, wait, count the results, and return one answer for each of `raws`. `in_part`: submit
+    only as many as the quota allows now.
+
+    Raises `Refused` if there was room for none and the ledger knows none of them either, or if there are more than
+    will ever fit.
+    """
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    refusal: Refused | None = None
+    try:
+        answers = await _submitted(parts, principal, raws, wait, timeout_ms, in_part)
+    except Refused as refused:
+        if refused.reason not in LATER:
+            raise
+        refusal, answers = refused, ()
+    if len(answers) < len(raws):
+        reason = RejectReason.QUOTA_SPENT if refusal is None else refusal.reason
+        left = [Answer("refused", each, reason) for each in body_ids(raws[len(answers) :])]
+        answers = (*answers, *left)
+    counted = Counter((a.state, a.reason) for a in answers)
+    if any(reason in LATER for _, reason in counted):
+        told = await with_what_stands(parts, request.app[TURNS], principal, raws, answers)
+        if refusal is not None and told == answers:
+            raise refusal
+        answers, counted = told, Counter((a.state, a.reason) for a in told)
+    for (state, why), count in counted.items():
+        parts.meters.transactions.labels(state, why.code if why else "").inc(count)
+    return answers
+
+
+async def _submitted(
+    parts: ApiParts,
+    principal: Principal,
+    raws: Sequence[bytes],
+    wait: Wait,
+    timeout_ms: int,
+    in_part: bool,
+) -> tuple[Answer, ...]:
+    """Return the core's answers to all of `raws`, or to the first of them if `in_part`. Raises `Refused` if a quota
+    is used up, or if too many requests wait."""
+    submitter = present(parts.submitter, "a submit route without a submitter")
+    quotas, who, bank = parts.quotas, principal.name, principal.participant
+    if in_part:
+        raws = raws[: quotas.take_some(who, bank, len(raws))]
+    elif len(raws) > quotas.request_max(bank):
+        raise TooManyTransactions(len(raws), quotas.request_max(bank))
+    else:
+        quotas.take_transactions(who, bank, len(raws))
+    with quotas.waiting.of(who, 1):
+        answers = await submitter.submit(raws, wait, bank, timeout_ms / 1000)
+    invariant(
+        len(answers) == len(raws), "one answer for each body", sent=len(raws), got=len(answers)
+    )
+    return answers
+
+
+def _without_receipt(answer: Answer) -> Answer:
+    """Return a weaker but true answer for a final transaction whose receipt does not fit: the client asks again and
+    gets the receipt."""
+    return Answer("received", answer.body_id) if answer.state == "final" else answer
+
+
+def overload_problem(answers: Sequence[Answer]) -> web.Response | None:
+    """Return a 429 answer if every transaction was refused for lack of room, else None."""
+    for answer in answers:
+        if answer.state != "refused" or answer.reason not in OVERLOAD:
+            return None
+    return problem(present(answers[0].reason, "a refusal without a reason"))
+
+
+def _single_refusal(answer: Answer, result: schemas.TransactionResult) -> web.Response:
+    reason = present(answer.reason, "a refusal without a reason")
+    facts = {
+        "body_id": result.body_id,
+        "account": result.account,
+        "id": result.id,
+        "digest": result.digest,
+    }
+    return problem(
+        reason, answer.detail, facts={name: v for name, v in facts.items() if v is not None}
+    )
+
+
+async def result_of(
+    request: web.Request, raw: bytes, answer: Answer, batch: schemas.Batch | None
+) -> schemas.TransactionResult:
+    """Return one transaction's JSON result, with its receipt once it is final. `batch` says who holds it, if the
+    result is to say so. A customer is not told what the rules saw, such as his fraud score."""
+    parts, turns = request.app[PARTS], request.app[TURNS]
+    account, id_, digest = identify(parts.network, raw)
+    receipt, state, status = None, answer.state, None
+    reason = answer.reason.code if answer.reason else None
+    detail = not_now(answer.reason) if answer.reason in LATER else answer.detail
+    if answer.state == "final":
+        found = await turns.receipt(parts.node.reader, answer.height, answer.index)
+        if request[PRINCIPAL].is_customer:
+            found = without_findings(found)
+        receipt, said = receipt_to_document(found), became(found.outcome)
+        state, status, reason, detail = said.state, said.status, said.reason, said.detail
+    return schemas.TransactionResult.model_construct(
+        body_id=answer.body_id.hex(),
+        account=account,
+        id=id_,
+        digest=digest,
+        state=state,
+        status=status,
+        reason=reason,
+        detail=detail,
+        retryable=answer.reason.retryable if answer.reason else False,
+        receipt=receipt,
+        holders=batch.holders if batch else [],
+        batch=answer.batch.hex() or None,
+        siblings=batch.siblings if batch else [],
+    )
+
+
+def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str | None]:
+    """Return (account, id, digest) in hex. All are None for bytes that are no transaction; the digest is None for
+    another chain's."""
+    if len(raw) > wire_bounds.TRANSACTION_BYTES_MAX:
+        return None, None, None
+    try:
+        transaction = TRANSACTION.decode(raw)
+    except Refused:
+        return None, None, None
+    ours = transaction.chain == network.chain
+    digest = network.digest(transaction).hex() if ours else None
+    return transaction.account.hex(), transaction.id.hex(), digest
+
+
+async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Response:
+    """Return the answer in msgpack: [[state, body id, reason number, height, index], ...] and one bundle of receipts
+    for each block with final ones."""
+    reader, turns = request.app[PARTS].node.reader, request.app[TURNS]
+    is_customer = request[PRINCIPAL].is_customer
+    places: defaultdict[int, set[int]] = defaultdict(set)
+    for answer in answers:
+        if answer.state == "final":
+            places[answer.height].add(answer.index)
+    bundles: dict[int, bytes] = {}
+    room = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    for height, indexes in sorted(places.items()):
+        if room <= 0:
+            break
+        bundles[height] = await turns.bundle(reader, height, tuple(sorted(indexes)), is_customer)
+        room -= len(bundles[height])
+    rows = []
+    for answer in answers:
+        told = answer if answer.height in bundles else _without_receipt(answer)
+        reason = told.reason.number if told.reason else 0
+        rows.append((STATES[told.state], told.body_id, reason, told.height, told.index))
+    return web.Response(body=_encode((rows, list(bundles.values()))), content_type=MSGPACK)

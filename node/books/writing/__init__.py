@@ -1,1 +1,0 @@
-"""From certified blocks to rows of one generation, in one transaction with the height. Start at `blocks`."""

@@ -1,0 +1,510 @@
+"""The composition root: builds a node's components from its configuration, in startup order.
+
+`node.preflight` has the startup checks, and `server.process.supervisor` runs the components.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, TypeVar
+
+import structlog
+from aiohttp import web
+
+from tallystick.common.background_tasks import in_background
+from tallystick.network.handshake import PROTOCOL_VERSION, Hello, role_of
+from tallystick.network.transport.peer_connections import Links, Listen
+from tallystick.network.transport.tls import Identity
+from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.api.app import make_app
+from tallystick.node.api.credential_expiry import expiring_of_node, watch_expiring
+from tallystick.node.api.dependencies import ApiParts, Network
+from tallystick.node.api.fraud_client import ScoredPayments, asking
+from tallystick.node.api.metrics import Meters
+from tallystick.node.api.routes import ROUTES
+from tallystick.node.api.state_metrics import show_disk, show_links, show_state
+from tallystick.node.config import ConfigError, NodeConfig, changes, load_config
+from tallystick.node.core.allowed_peers import may_connect
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.observer_replica import Follower
+from tallystick.node.core.replica import Replica
+from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
+from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.prune.online_pruner import GATHER, Pruner, archiving
+from tallystick.node.observer.http_app import make_observer_app
+from tallystick.node.observer.monitor import Observer
+from tallystick.node.preflight import (
+    certified_key,
+    check_id,
+    check_members,
+    check_standing,
+    checkpoint_signer,
+    genesis_of,
+    peers_of,
+    put_out,
+)
+from tallystick.node.runtime.checkpoint_key import Keys
+from tallystick.node.runtime.clock import Clock, WallClock
+from tallystick.node.runtime.config_reload import Rereading
+from tallystick.node.runtime.crash_report import reserve_room
+from tallystick.node.runtime.disk_health import DiskHealth
+from tallystick.node.runtime.disk_writer import DiskWriter
+from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.runtime.signature_workers import (
+    InlineVerifiers,
+    Verifiers,
+    process_verifiers,
+    thread_verifiers,
+)
+from tallystick.node.runtime.telemetry import Telemetry, configure_logging
+from tallystick.node.runtime.upgrade_readiness import Readiness
+from tallystick.node.runtime.vote_signer import FileVoteSigner
+from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.guard_file import GuardFile
+from tallystick.node.storage.key_encryption_key import KeyEncryption
+from tallystick.node.storage.key_rotation import Rekeying, not_yet
+from tallystick.node.storage.key_sources import open_keys
+from tallystick.node.storage.store_factory import NodeStore, open_store
+from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.version import release
+from tallystick.server.process.supervisor import EXIT_HALTED, Part, Supervisor
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import limits_of
+
+CoreT = TypeVar("CoreT")
+
+STANDING_SECONDS = 1.0
+"""Interval between checks for peers reporting that this validator was removed."""
+
+_log = structlog.get_logger("node")
+
+
+@dataclass(frozen=True, slots=True)
+class Composed:
+    """An assembled node that has not been started. Start `parts` in order and stop them in
+    reverse.
+    """
+
+    config: NodeConfig
+    driver: Driver[Any, Any]
+    links: Links
+    api: "_Listener"
+    parts: tuple[Part, ...]
+    wait_halted: Callable[[], Awaitable[str]]
+    """Waits for a halt that must end the process, and returns the reason."""
+    reread: Callable[[], None] = lambda: None
+    """Requests a configuration reload, which applies the settings that can change at runtime."""
+
+    async def run(self, ready: Callable[[], None] = lambda: None) -> int:
+        """Run the node until a signal or a halt, and return the exit code (70 after a halt)."""
+        code = await Supervisor(self.parts, self.wait_halted, self.reread).run(ready)
+        return EXIT_HALTED if self.driver.halted is not None else code
+
+
+@dataclass(slots=True)
+class _Listener:
+    """The HTTPS server and its configured address. `port` is set once the server has started."""
+
+    server: ApiServer
+    host: str
+    wanted_port: int
+    port: int = 0
+
+    async def start(self) -> None:
+        self.port = await self.server.start(self.host, self.wanted_port)
+
+
+def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
+    """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
+    the configuration, keys or data are unusable.
+    """
+    if config.role != "member":
+        raise OperationalError(
+            f"{config.source} configures an observer: use `tallystick observer run`"
+        )
+    clock = clock or WallClock()
+    genesis = genesis_of(config)
+    check_id(config, genesis)
+    me = NodeId(config.id)
+    signer = FileVoteSigner(me, present(config.vote_key, "validator has no vote key"))
+    checkpoints = checkpoint_signer(config, genesis)
+    world = _World(config, genesis, clock)
+    with ExitStack() as opened:
+        guard = GuardFile(present(config.guard, "validator has no double-sign guard"))
+        opened.callback(guard.close)
+        store = _store(config)
+        opened.callback(store.close)
+        replica = _begun(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
+        checkpoint_key = None if checkpoints is None else checkpoints.public_key
+        check_standing(config, replica.ledger)
+        check_members(config, replica.ledger, signer.public_key, checkpoint_key)
+        world.follow(replica.ledger)
+        replica.checkpoints.signer = checkpoints
+        driver = world.driver(
+            replica, DiskWriter(store, guard, health=world.health), Keys(signer, checkpoints)
+        )
+        driver.leadership.readiness = Readiness(signer, replica.ledger, config.data)
+        rules = ScoredPayments(lambda: driver.reader, world.network.digest)
+        scored = asking(config.score_service, driver, rules, clock, world.telemetry.registry)
+        parts = ApiParts(
+            network=world.network,
+            node=driver,
+            submitter=scored or driver,
+            leading=driver.leadership,
+            arrivals=driver.arrivals,
+            ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
+            waits=lambda account, payment_id: replica.pool.waits(account + payment_id),
+            **world.access,
+        )
+        listener = world.listener(parts, make_app(parts, ROUTES))
+        more = (
+            *_rekeying(config, store),
+            *_pruning(config, replica.ledger, store, driver),
+            _standing(config, replica.ledger, world.links),
+            *((Part("scores", _nothing, scored.close),) if scored else ()),
+        )
+        return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
+
+
+def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
+    """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
+    has no vote key.
+    """
+    if config.role != "observer":
+        raise OperationalError(f"{config.source} configures a validator: use `tallystick node run`")
+    clock = clock or WallClock()
+    genesis = genesis_of(config)
+    world = _World(config, genesis, clock)
+    with ExitStack() as opened:
+        store = _store(config)
+        opened.callback(store.close)
+        follower = _begun(lambda: Follower(NodeId(config.id), genesis, store, clock.steady_ms()))
+        world.follow(follower.ledger)
+        driver = world.driver(follower, DiskWriter(store, None, health=world.health), None)
+        observer = Observer(follower.status, clock, config.observer_lag_alarm_ms)
+        parts = ApiParts(
+            network=world.network,
+            node=driver,
+            submitter=None,
+            arrivals=driver.arrivals,
+            audit=observer.findings,
+            **world.access,
+        )
+        listener = world.listener(parts, make_observer_app(parts))
+        looking = Part("observer", observer.start, observer.stop)
+        more = (
+            *_rekeying(config, store),
+            *_pruning(config, follower.ledger, store, driver),
+            looking,
+        )
+        wait_halted = partial(observer.wait_beyond_repair, driver.wait_halted)
+        return world.composed(driver, listener, opened.pop_all(), more, wait_halted)
+
+
+class _World:
+    """Components shared by validators and observers. Their files are read and validated here,
+    before any lock is taken.
+    """
+
+    def __init__(self, config: NodeConfig, genesis: Genesis, clock: Clock) -> None:
+        self.config = config
+        self.network = Network(genesis)
+        self.clock = clock
+        self.telemetry = Telemetry()
+        self.verifiers = _verifiers(config, genesis)
+        self.telemetry.watch_checks(self.verifiers.counters)
+        self.links = _links(config, self.network, clock)
+        self._tls_key_hash = certified_key(config.tls_certificate)
+        show_links(self.telemetry.watch, self.links)
+        self.health = DiskHealth(config.data)
+        show_disk(self.telemetry.watch, self.health)
+        registry = self.telemetry.registry
+        self.credentials = Credentials(
+            config.jwks,
+            config.principals,
+            str(self.network.chain),
+            clock,
+            registry,
+            config.issuers,
+            config.data,
+        )
+        self.access = self._access()
+        self._context = self.credentials.context(config.tls_certificate, config.tls_key)
+        self._rereading = Rereading(self._reread)
+        self._log_anew: Callable[[], None] = lambda: None
+        self._watch_configuration()
+
+    def follow(self, ledger: Ledger) -> None:
+        """Make peer admission and API responses use the ledger's current validator set."""
+        self.links.admit_by(partial(may_connect, ledger))
+        self.network.follow(lambda: (ledger.members, ledger.voters))
+
+    def driver(self, replica: Any, writer: DiskWriter, signer: Keys | None) -> Driver[Any, Any]:
+        """Create the driver for `replica`. `signer` is None for a node that does not sign."""
+        return Driver(
+            replica,
+            clock=self.clock,
+            writer=writer,
+            network=self.links,
+            verifiers=self.verifiers,
+            telemetry=self.telemetry,
+            diagnosis_folder=self.config.data / "diagnosis",
+            signer=signer,
+        )
+
+    def _access(self) -> dict[str, Any]:
+        """Build the API components that depend only on the configuration."""
+        config, registry = self.config, self.telemetry.registry
+        limits = limits_of(
+            config,
+            config.source.parent,
+            self.network.chain,
+            {route.name for route in ROUTES},
+            registry,
+        )
+        quotas = Quotas(
+            config.requests_per_s,
+            config.transactions_per_s,
+            config.participant_transactions_per_s,
+            lambda: self.clock.steady_ms() / 1000,
+            rules=limits.rules,
+            leases=limits.leases,
+        )
+        return {
+            "gate": self.credentials.gate(config.metrics_open_on_loopback),
+            "credentials": self.credentials,
+            "machine": self.health.troubles,
+            "quotas": quotas,
+            "now_ms": self.clock,
+            "registry": registry,
+            "meters": Meters(registry),
+            "ready_lag_ms": config.ready_lag_ms,
+            "version": release(),
+        }
+
+    def _watch_configuration(self) -> None:
+        usable = "0 if the last configuration reload failed, otherwise 1."
+        self.telemetry.watch("configuration_usable", usable, lambda: self._rereading.is_usable)
+
+    def _reread(self) -> Callable[[], dict[str, object]]:
+        """Read and validate the configuration on a worker thread, and return a function that
+        applies it on the event loop.
+        """
+        try:
+            now = load_config(self.config.source)
+        except ConfigError as error:
+            raise OperationalError(str(error)) from None
+        identity, peers = Identity(now.tls_key, now.tls_certificate), peers_of(now)
+        if certified_key(now.tls_certificate) != self._tls_key_hash:
+            raise OperationalError(
+                f"{now.tls_certificate} is for a different key than this node is running with, "
+                "so other nodes would reject it"
+            )
+
+        def take_over() -> dict[str, object]:
+            taken, later = changes(self.config, now)
+            self.links.take_over(peers, identity)
+            self._context.load_cert_chain(now.tls_certificate, now.tls_key)
+            if now.log_level != self.config.log_level:
+                configure_logging(now.name, now.log_level)
+                self._log_anew()
+            # Settings that need a restart keep their old values, so every reload reports them
+            # again.
+            self.config = replace(
+                self.config,
+                peers=now.peers,
+                tls_key=now.tls_key,
+                tls_certificate=now.tls_certificate,
+                log_level=now.log_level,
+            )
+            return {
+                "taken_over": taken,
+                "needs_a_restart": later,
+                "misconfigured": list(self.links.faults.values()),
+            }
+
+        return take_over
+
+    def listener(self, parts: ApiParts, app: web.Application) -> _Listener:
+        """Create the HTTPS server for `app` and register the node's gauges."""
+        config = self.config
+        show_state(parts, app)
+        watch_expiring(app, parts.registry, lambda: expiring_of_node(self.config))
+        return _Listener(ApiServer(app, self._context), config.api_host, config.api_port)
+
+    def composed(
+        self,
+        driver: Driver[Any, Any],
+        listener: _Listener,
+        opened: ExitStack,
+        more: tuple[Part, ...],
+        wait_halted: Callable[[], Awaitable[str]],
+    ) -> Composed:
+        """Put the components in startup order: storage, the driver, then peers and the API.
+        `opened` closes the files.
+
+        On shutdown, a leader transfers leadership after the API stops and while its peers are still
+        connected.
+        """
+
+        async def close() -> None:
+            with opened:
+                await self.verifiers.close()
+
+        self.links.attach(driver)
+        self._log_anew = driver.log_anew
+        parts = (
+            Part("storage", self._reserve, close),
+            Part("disk health", self.health.start, self.health.stop),
+            Part("driver", driver.start, driver.stop),
+            Part("peers", self.links.start, self.links.stop),
+            *more,
+            Part("configuration", self._rereading.start, self._rereading.stop),
+            Part("leadership", _nothing, driver.leadership.resign),
+            Part("api", listener.start, listener.server.stop),
+        )
+        reread = self._rereading.ask
+        return Composed(self.config, driver, self.links, listener, parts, wait_halted, reread)
+
+    async def _reserve(self) -> None:
+        try:
+            await asyncio.to_thread(reserve_room, self.config.data / "diagnosis")
+        except OSError as error:
+            _log.warning("no room for a diagnosis", why=str(error))
+
+
+async def _nothing() -> None:
+    """Do nothing. Used as the start function of components that need no startup."""
+
+
+def links_of(config: NodeConfig, clock: Clock) -> Links:
+    """Create the node's peer connections, for maintenance commands that fetch blocks while the node
+    is stopped.
+    """
+    return _links(config, Network(genesis_of(config)), clock)
+
+
+def _links(config: NodeConfig, network: Network, clock: Clock) -> Links:
+    me = NodeId(config.id)
+    hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, me, role_of(me).value)
+    listen = Listen(config.peer_host, config.peer_port) if config.role == "member" else None
+    return Links(
+        hello,
+        Identity(config.tls_key, config.tls_certificate),
+        peers_of(config),
+        listen,
+        clock=clock.steady_ms,
+        jitter=Random(),
+    )
+
+
+def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
+    match config.verifiers:
+        case "inline":
+            return InlineVerifiers(BodyChecker(genesis))
+        case "threads":
+            return thread_verifiers(BodyChecker(genesis), config.verifier_count)
+        case "processes":
+            return process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
+
+
+def _begun(make: Callable[[], CoreT]) -> CoreT:
+    """Construct the core from the database, converting an undecodable record into an
+    `OperationalError`.
+    """
+    try:
+        return make()
+    except Refused as refused:
+        raise OperationalError(
+            f"a stored record cannot be read ({refused}): run `tallystick ledger verify` to "
+            "locate it"
+        ) from None
+
+
+def _made(folder: Path) -> Path:
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if (sentence := unfinished(folder)) is not None:
+        raise OperationalError(sentence)
+    return folder
+
+
+def _store(config: NodeConfig) -> NodeStore:
+    """Open the node's database with the keys configured in [storage]."""
+    keys = open_keys(config.storage.sources, config.source.parent)
+    not_yet()
+    return open_store(_made(config.data), keys, f"`tallystick node seal --config {config.source}`")
+
+
+def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Part, ...]:
+    """Return the key rotation component if the store is encrypted. It reloads the configuration to
+    find the new key.
+    """
+    if not isinstance(store, SealedStore):
+        return ()
+
+    def keys() -> Sequence[KeyEncryption]:
+        try:
+            now = load_config(config.source)
+        except ConfigError as error:
+            raise OperationalError(str(error)) from None
+        return open_keys(now.storage.sources, now.source.parent)
+
+    rekeying = Rekeying(store, keys)
+    return (Part("rekeying", rekeying.start, rekeying.stop),)
+
+
+def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
+    """Return a component that stops the node when more than f peers report that it was removed from
+    the validator set.
+
+    A validator that was removed while offline cannot learn this from its own ledger.
+    """
+
+    async def look() -> None:
+        while True:
+            await asyncio.sleep(STANDING_SECONDS)
+            members = ledger.members
+            say_so = sum(1 for peer in links.put_out_by if peer in members)
+            if config.id in members and say_so > len(members) - members.quorum:
+                raise OperationalError(f"{say_so} validators report that {put_out(config)}")
+
+    looking: list[asyncio.Task[None]] = []
+
+    async def start() -> None:
+        looking.append(in_background(look(), "standing"))
+
+    async def stop() -> None:
+        looking[0].cancel()
+        await asyncio.wait(looking)
+
+    return Part("standing", start, stop)
+
+
+def _pruning(
+    config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
+) -> tuple[Part, ...]:
+    """Return the pruning component if an archive is configured. Archive files are encrypted with
+    the store's current key.
+    """
+    folder = config.storage.archive
+    if folder is None:
+        return ()
+
+    def archive() -> Archive:
+        keys = (store.ring.key_encryption,) if isinstance(store, SealedStore) else ()
+        return Archive(folder, keys)
+
+    keep_ms = config.storage.keep_days * 86_400_000
+    gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / GATHER
+    next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
+    pruner = Pruner(next_gone, driver.forget, gather_s)
+    return (Part("pruning", pruner.start, pruner.stop),)

@@ -1,0 +1,46 @@
+"""Cleans up when an epoch ends, and refuses submissions while this node is a non-voter.
+
+Only the ledger and pending transactions carry over into the next epoch. Signatures from validators
+that have left no longer count. `node.core.replica` creates the new engine, and
+`contracts.membership` decides when an epoch ends.
+"""
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Submit
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.batch_forwarder import Forwarding
+from tallystick.node.core.mempool.client_waiters import Submissions
+from tallystick.node.core.mempool.pool import Mempool
+from tallystick.node.core.proposals.validation import Judging
+
+BYSTANDER_POLL_MS = 200
+"""How often a non-voter polls for final blocks."""
+
+
+def forget_epoch(ledger: Ledger, judging: Judging, pool: Mempool, forwarding: Forwarding) -> None:
+    """Discard the previous epoch's proposals so that their transactions can be proposed again, and
+    drop the signatures of validators that left.
+    """
+    judging.view_entered()
+    pool.put_back()
+    for batch in forwarding.out.values():
+        for signatures in (batch.claims, batch.holders):
+            for member in [each for each in signatures if each not in ledger.members]:
+                del signatures[member]
+
+
+def refuse_all(submit: Submit, submissions: Submissions) -> None:
+    """Refuse an entire submission, because validators do not accept transactions from a
+    non-voter.
+    """
+    ids = body_ids(submit.bodies)
+    submissions.begin(submit.token, submit.wait, ids)
+    for index, each in enumerate(ids):
+        sentence = (
+            "This node is not a validator in the current epoch. Submit the transaction to another "
+            "node."
+        )
+        answer = Answer("refused", each, RejectReason.NOT_READY, sentence)
+        submissions.answer(submit.token, index, answer)

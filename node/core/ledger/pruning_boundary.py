@@ -1,0 +1,130 @@
+"""The pruning boundary (`Horizon`): the highest deleted block, and a summary of the history tree up
+to it.
+
+Pruning advances the boundary, and a node that joins from a snapshot starts at another node's
+boundary. That node need not be trusted, because the next block commits to the boundary block in
+`parent_link` and to the history in `history_root`. `node.maintenance.prune.pruner` decides what may be
+deleted.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.merkle import Log, Peaks, leaf_hash
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, link_of
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import Link
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ports import Pairs, Store
+
+
+class Horizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The pruning boundary, stored in the `schema.HORIZON` row. An unpruned ledger has no such
+    row.
+    """
+
+    header: Header
+    result: Result
+    peaks: Annotated[bytes, Meta(max_length=32 * 64)]
+    """The `merkle.Log.peaks` of all block hashes up to and including this block's."""
+
+    @property
+    def first(self) -> int:
+        """Height of the first stored block."""
+        return self.header.height + 1
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the first stored block."""
+        return self.header.epoch + (self.result.next_epoch != NO_CHANGE)
+
+    @property
+    def link(self) -> Link:
+        return link_of(self.header, self.result)
+
+    def fault(self, child: Header) -> str | None:
+        """Return the reason why `child` is not the block that follows the pruning boundary, or None
+        if it is.
+        """
+        if (child.height, child.parent_link) != (self.first, self.link):
+            return "its parent is not the block at the pruning boundary"
+        whole = len(self.peaks) == 32 * self.first.bit_count()
+        if not whole or child.history_root != Peaks(self.first, self.peaks).root():
+            return "its history root does not match the history at the pruning boundary"
+        return None
+
+
+HORIZON = Codec(Horizon, bytes_max=4 * 1024)
+
+
+def horizon_of(store: Store) -> Horizon | None:
+    """Return the ledger's pruning boundary, or None if it has not been pruned."""
+    stored = store.get(schema.HORIZON)
+    return None if stored is None else HORIZON.decode(stored)
+
+
+def first_of(store: Store) -> int:
+    """Return the height of the first block that the ledger stores, or will store."""
+    horizon = horizon_of(store)
+    return 1 if horizon is None else horizon.first
+
+
+def whole_from(store: Store) -> int:
+    """Return the lowest height at which blocks are stored with their transactions. Blocks below it
+    are outlines.
+    """
+    stored = store.get(schema.WHOLE_FROM)
+    return max(first_of(store), int.from_bytes(stored or b"", "big"))
+
+
+def history_of(store: Store) -> Log:
+    """Build the history tree from the stored block hashes above the pruning boundary. Raises
+    `OperationalError` if one is missing.
+    """
+    horizon = horizon_of(store)
+    history = Log() if horizon is None else Log((), horizon.first, horizon.peaks)
+    for key, link in store.scan(schema.LINK):
+        if schema.height_in(key) < history.begin:
+            continue  # the genesis hash is always kept
+        if schema.height_in(key) != history.size:
+            raise OperationalError(
+                f"the block hash for height {history.size} is missing from the database"
+            )
+        history.append(leaf_hash(link))
+    return history
+
+
+def windows_from(store: Store) -> tuple[int, int]:
+    """Return (window start in ms, row number) of the oldest stored expiry window row, or (0, 0) if
+    none have been pruned.
+    """
+    stored = store.get(schema.WINDOWS_FROM)
+    return (0, 0) if stored is None else schema.row_in(stored)
+
+
+def moved(
+    horizon: Horizon | None, header: Header, result: Result, links: Sequence[bytes]
+) -> Horizon:
+    """Return the pruning boundary advanced to the block with this header and result.
+
+    `links` contains every block hash above the old boundary, or from height 0 if there was none, up
+    to and including that block's.
+    """
+    peaks = Peaks() if horizon is None else Peaks(horizon.first, horizon.peaks)
+    peaks.extend([leaf_hash(link) for link in links])
+    return Horizon(header, result, peaks.joined())
+
+
+def without_retaken(pairs: Pairs, read_at: int, row: Callable[[bytes], bytes | None]) -> Pairs:
+    """Return the deletions in `pairs`, except those of ids that a block above `read_at` has
+    reused.
+    """
+
+    def is_retaken(key: bytes) -> bool:
+        stored = row(key) if key[:1] == schema.TAKEN else None
+        return stored is not None and schema.place_in(stored, 32)[0] > read_at
+
+    return {key: value for key, value in pairs.items() if not is_retaken(key)}

@@ -1,0 +1,145 @@
+"""Executed but non-final blocks, kept as layers over the certified state.
+
+Several layers may share a parent. When one becomes final, its siblings and their descendants are
+discarded. Execution is in `node.core.ledger.ledger`, and the underlying state is in
+`node.core.ledger.certified_state`.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from typing import Protocol
+
+from tallystick.contracts import BlockResult
+from tallystick.contracts.state import Account, own
+from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, window_key
+from tallystick.network.proofs.merkle import Tree
+from tallystick.network.proofs.state_map import Layer as MapLayer
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.ids import Link
+from tallystick.network.wire.reason_codes import BY_NUMBER
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger.block_data import BlockData
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.window_closure import Windows
+from tallystick.node.core.ports import Pairs
+
+
+class StateBelow(Protocol):
+    """The part of the certified state that layers read."""
+
+    def account(self, account: bytes) -> Account | None: ...
+
+    def record(self, key: bytes) -> bytes | None: ...
+
+    def taken(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]: ...
+
+    def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]: ...
+
+    @property
+    def windows(self) -> Windows: ...
+
+
+@dataclass(slots=True)
+class Layer:
+    """An executed block that is not final yet."""
+
+    parent: "Layer | None"
+    """None if the parent is the last final block."""
+    header: Header
+    result: Result
+    link: Link
+    bodies: Sequence[CheckedBody]
+    changes: BlockResult
+    rows: Pairs
+    """Rows to write when the block becomes final. None marks a deletion."""
+    state: MapLayer
+    transactions: Tree
+    outcomes: Tree
+    record: BlockRecord | None = None
+    """The stored form of the block, or None until it is final."""
+
+    @property
+    def closes(self) -> bool:
+        """True if this is the last block of its epoch."""
+        return self.result.next_epoch != NO_CHANGE
+
+    def tally(self) -> dict[str, object]:
+        """Return the block's transaction counts for tracing: total, settled, and rejected by reason
+        code.
+        """
+        counts = Counter(self.changes.reasons)
+        settled = counts.pop(0, 0)
+        rejected = {BY_NUMBER[reason].code: count for reason, count in counts.items()}
+        return {"transactions": len(self.bodies), "settled": settled, "rejected": rejected}
+
+    def data(self) -> BlockData:
+        """Return the block in the form used in proposals."""
+        return BlockData(self.header, self.result, b"".join([body.body_id for body in self.bodies]))
+
+
+class LayeredState:
+    """A `contracts.StateReader` that searches the non-final layers, newest first, and then the
+    certified state.
+    """
+
+    __slots__ = ("_base", "_changes", "_times_ms")
+
+    def __init__(self, base: StateBelow, layer: Layer | None) -> None:
+        self._base = base
+        self._changes: list[BlockResult] = []
+        self._times_ms: list[int] = []
+        while layer is not None:
+            self._changes.append(layer.changes)
+            self._times_ms.append(layer.header.time_ms)
+            layer = layer.parent
+
+    def account(self, account: bytes) -> Account | None:
+        for changes in self._changes:
+            found = changes.accounts.get(account)
+            if found is not None:
+                return found
+        return self._base.account(account)
+
+    def record(self, key: bytes) -> bytes | None:
+        for changes in self._changes:
+            if key in changes.records:
+                return changes.records[key]
+        return self._base.record(key)
+
+    def taken(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]:
+        found = self._base.taken(keys, since_ms)
+        for changes, time_ms in zip(self._changes, self._times_ms, strict=True):
+            if time_ms >= since_ms:
+                taken = changes.taken
+                found.update({key: taken[key] for key in taken.keys() & keys})
+        return found
+
+    def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
+        found = set(self._base.rejected_without_id(body_ids))
+        for changes in self._changes:
+            found.update(body_ids & set(changes.rejected_without_id))
+        return found
+
+    def consumed(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
+        above = [each.consumed[start_ms] for each in self._changes if start_ms in each.consumed]
+        opened = present(
+            own(OPEN_WINDOW, self.record(window_key(start_ms))), "the expiry window has no record"
+        )
+        return self._base.windows.consumed(start_ms, begin, end, above[::-1], opened)
+
+
+def standing_on(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
+    """Return the layers that descend from the newly final block, with parents before their
+    children.
+    """
+    kept: dict[Link, Layer] = {}
+    for link, layer in layers.items():
+        if layer.parent is final:
+            layer.parent = None
+            kept[link] = layer
+        elif layer.parent is not None and layer.parent.link in kept:
+            kept[link] = layer
+    return kept

@@ -1,0 +1,63 @@
+"""Loads the stored state at startup, turning every account and record into a leaf of the state map.
+
+Rows are read in small groups in disk order, so startup needs little more memory than normal
+operation. `node.core.ledger.ledger` and `node.maintenance.verify.chain_checks` compare the resulting root with
+the last certified one.
+"""
+
+from collections.abc import Callable, Iterator
+from hashlib import sha256
+from itertools import islice
+from typing import Final
+
+from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, NEWEST, too_new
+from tallystick.network.proofs.state_map import leaf_hash
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.accounts import AccountRow, leaves_of
+from tallystick.node.core.ledger.block_record import BLOCK_RECORD
+from tallystick.node.core.ports import Store
+
+TOGETHER: Final = 256
+"""Number of accounts whose leaves are hashed in one batch."""
+
+
+def leaves_in(
+    store: Store, take: Callable[[bytes, bytes], AccountRow]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (key hash, leaf hash) for every account and record, in no particular order.
+
+    `take` is called with each account's id and stored row, and returns the decoded row.
+    """
+    rows = ((key[1:], take(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT))
+    while some := list(islice(rows, TOGETHER)):
+        yield from leaves_of(some).items()
+    for key, value in store.scan(schema.RECORD):
+        yield sha256(key[1:]).digest(), leaf_hash(key[1:], value)
+
+
+def check_network(store: Store, genesis: Genesis) -> None:
+    """Raise `OperationalError` if the ledger does not belong to the genesis file's network, or is
+    at a protocol level that this release does not support.
+
+    A ledger whose last final block is unreadable passes this check, because other checks report
+    that damage.
+    """
+    chain = chain_of(genesis_hash(genesis))
+    try:
+        final = store.get(schema.FINAL) or b""
+        stored = store.get(schema.at_height(schema.BLOCK, int.from_bytes(final[:8], "big")))
+        found = chain if stored is None else BLOCK_RECORD.decode(stored).header.chain
+        record = store.get(schema.RECORD + LEVEL_KEY)
+        level = 1 if record is None else LEVEL.decode(record).level
+    except (OperationalError, Refused, ValueError):
+        return
+    if found != chain:
+        raise OperationalError(
+            f"this ledger belongs to a different network (chain {found}) than the genesis file "
+            f"(chain {chain}). Use the genesis file that the ledger was created with; the "
+            "ledger is not damaged"
+        )
+    if level > NEWEST:
+        raise OperationalError(too_new(level))

@@ -1,0 +1,104 @@
+"""Stateless validation of transactions, performed before they can be ordered.
+
+It checks canonical encoding, chain id, lane and field limits, computes the EIP-712 digest, and
+verifies the signatures against the included keys, which must be sorted and unique. Each node checks
+each transaction once. This takes about 45 µs and is off the critical path of a proposal.
+
+Checks against the ledger state (account, keys, id and deadline) are in `node.core.mempool.prechecks`.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.ids import BodyId, TxDigest
+from tallystick.network.wire.keys import check_spend_key, is_low_s, verify_spend
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
+from tallystick.network.wire.transactions.codec import body_id as id_of
+from tallystick.network.wire.transactions.codec import decode, decode_canonical
+from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody
+
+
+class BodyChecker:
+    """Verifies raw transactions for one network. It has no mutable state and may run in another
+    thread or process.
+    """
+
+    __slots__ = ("_chain", "_digester", "_lane")
+
+    def __init__(self, genesis: Genesis) -> None:
+        hash_ = genesis_hash(genesis)
+        self._chain = chain_of(hash_)
+        self._lane = genesis.lane
+        self._digester = Digester(Domain(self._chain, hash_))
+
+    def check(self, raw: bytes) -> BodyVerdict:
+        """Verify one raw transaction and return it decoded, or return the reason why it is
+        invalid.
+        """
+        return self.check_all([raw], [id_of(raw)])[0]
+
+    def check_all(self, raws: list[bytes], ids: Sequence[BodyId]) -> list[BodyVerdict]:
+        """Verify several raw transactions, whose body ids are `ids`. Work that transfers have in
+        common is done in bulk.
+        """
+        digests = self._digester.of_transfers(raws)
+        return [
+            self._verdict(raw, body_id, digest)
+            for raw, body_id, digest in zip(raws, ids, digests, strict=True)
+        ]
+
+    def _verdict(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
+        """Verify one transaction. `digest` is its precomputed digest if `raw` is known to be
+        canonical, and None otherwise.
+        """
+        try:
+            transaction = decode(raw) if digest is None else decode_canonical(raw)
+        except Refused as refused:
+            return BadBody(body_id, refused.reason, refused.detail)
+        if transaction.chain != self._chain:
+            return BadBody(body_id, RejectReason.WRONG_CHAIN)
+        if transaction.lane != self._lane:
+            return BadBody(body_id, RejectReason.WRONG_LANE)
+        fault = field_fault(transaction)
+        if fault is not None:
+            return BadBody(body_id, RejectReason.BAD_FIELD, fault)
+        if digest is None:
+            digest = self._digester.digest(transaction)
+        reason = _witness_fault(transaction.witnesses, digest)
+        if reason is not None:
+            return BadBody(body_id, reason)
+        return CheckedBody(raw, transaction, body_id, digest, transaction.account + transaction.id)
+
+
+def _witness_fault(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
+    """Return the first problem with a transaction's signatures, or None if all of them are
+    valid.
+    """
+    if len(witnesses) != 1:
+        if not witnesses:
+            return RejectReason.NO_SIGNATURE
+        if len(witnesses) > bounds.SIGNATURES_MAX:
+            return RejectReason.TOO_MANY_SIGNATURES
+        if any(left.key >= right.key for left, right in pairwise(witnesses)):
+            return RejectReason.UNSORTED_SIGNATURES
+    for witness in witnesses:
+        if witness.suite != SUITE_SECP256K1_EIP712:
+            return RejectReason.UNKNOWN_SUITE
+        if not verify_spend(witness.key, digest, witness.signature):
+            return _signature_fault(witness)
+    return None
+
+
+def _signature_fault(witness: Witness) -> RejectReason:
+    """Return the reason why `verify_spend` rejected a signature."""
+    if not check_spend_key(witness.key):
+        return RejectReason.BAD_KEY
+    return (
+        RejectReason.BAD_SIGNATURE if is_low_s(witness.signature) else RejectReason.HIGH_S_SIGNATURE
+    )

@@ -1,0 +1,53 @@
+"""Collects validators' signatures confirming that they store a forwarded batch.
+
+Any f+1 signers include an honest validator, which keeps forwarding the transactions until they are
+ordered or expire. Signatures are verified only when a client is waiting, and only as many as
+needed. `node.core.mempool.client_waiters` tracks the waiting clients.
+"""
+
+from dataclasses import dataclass
+
+from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.vote_signing import held_message
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.batch_forwarder import SentBatch
+from tallystick.node.core.ports import VerifyVote, VoteSigner
+
+
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """Signs for the batches that we store, and verifies and counts other validators' signatures."""
+
+    ledger: Ledger
+    signer: VoteSigner
+    verify: VerifyVote
+
+    def signature(self, digest: bytes) -> bytes:
+        """Sign that we store the batch `digest`. The batch must be durable on this node by the end
+        of the current step.
+        """
+        return self.signer.sign(self._message(digest))
+
+    def enough(self, digest: bytes, batch: SentBatch) -> bool:
+        """Return whether f+1 validators have signed that they store the batch."""
+        members = self.ledger.members
+        if self.signer.node not in members:
+            return False  # a non-voter signs nothing
+        message, holders, needed = self._message(digest), batch.holders, members.faults + 1
+        if batch.durable and self.signer.node not in holders:
+            holders[self.signer.node] = self.signer.sign(message)
+        while len(holders) < needed and batch.claims:
+            member, signature = batch.claims.popitem()
+            if self.verify(members.vote_keys[member], message, signature):
+                holders[member] = signature
+        return len(holders) >= needed
+
+    def _message(self, digest: bytes) -> bytes:
+        return held_message(self.ledger.chain, self.ledger.genesis.lane, digest)
+
+
+def accepted(body_id: BodyId, digest: bytes, batch: SentBatch) -> Answer:
+    """Return the `accepted` response for a client, with the validators' signatures as proof."""
+    holders = tuple(sorted(batch.holders.items()))
+    return Answer("accepted", body_id, holders=holders, batch=digest, siblings=batch.ids)

@@ -1,0 +1,111 @@
+"""Groups verified client transactions into batches for forwarding to all validators.
+
+This module sets the batch size, records which validators have signed for each batch, and counts
+references to decide when a batch's row can be deleted. `node.core.mempool.availability_acks` decides when enough
+validators store a batch.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+
+from tallystick.network.wire.ids import BodyId, NodeId
+
+FLUSH_BODIES = 64
+"""A batch is flushed as soon as it has this many transactions."""
+
+SEND_ON_MS = 1_000
+"""How often the oldest pending transactions are resent to the leader."""
+
+SEND_ON_COUNT = 4 * FLUSH_BODIES
+
+FLUSH_MS = 2
+"""A batch is flushed at the latest when its first transaction has waited this long."""
+
+
+@dataclass(slots=True)
+class SentBatch:
+    """A batch of our own clients' transactions that has been forwarded to all validators."""
+
+    ids: tuple[BodyId, ...]
+    asked: bool
+    """True if the validators were asked to sign that they store it."""
+    durable: bool = False
+    """True once the batch is durable on this node."""
+    claims: dict[NodeId, bytes] = field(default_factory=dict)
+    """Other validators' signatures of `held_message`, not verified yet. They are verified only when
+    a client waits for them.
+    """
+    holders: dict[NodeId, bytes] = field(default_factory=dict)
+    """Verified signatures, including our own."""
+
+
+@dataclass(slots=True)
+class Forwarding:
+    """Our outgoing batches, and the number of pending transactions in each stored batch."""
+
+    outgoing: dict[BodyId, bytes] = field(default_factory=dict)
+    """The transactions of the next batch, which is still being filled."""
+    since_ms: int = 0
+    """When the next batch's first transaction arrived."""
+    wanted: bool = False
+    """True if a client is waiting for a transaction in `outgoing` to be accepted."""
+    alone: list[BodyId] = field(default_factory=list)
+    """Transactions in `outgoing` that need a separate batch, because not every validator may
+    receive them.
+    """
+    out: dict[bytes, SentBatch] = field(default_factory=dict)
+    """Our sent batches by digest, kept while we collect signatures for them."""
+    left: dict[bytes, int] = field(default_factory=dict)
+    """Number of pending transactions in each batch, by batch digest."""
+
+    def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, wanted: bool) -> None:
+        """Add transactions to the next batch. Set `wanted` if a client is waiting for `accepted`,
+        so that validators are asked to sign.
+        """
+        if not bodies:
+            return
+        if not self.outgoing:
+            self.since_ms = now_ms
+        self.outgoing.update(bodies)
+        self.wanted |= wanted
+
+    def next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
+        """Remove the next batch and return it, along with whether validators should be asked to
+        sign for it.
+        """
+        if self.alone:
+            body_id = self.alone.pop()
+            return {body_id: self.outgoing.pop(body_id)}, self.wanted
+        waiting, wanted = iter(self.outgoing.items()), self.wanted
+        batch = dict(islice(waiting, 4 * FLUSH_BODIES))
+        self.outgoing = dict(waiting)
+        self.wanted = wanted and bool(self.outgoing)
+        return batch, wanted
+
+    def due(self, now_ms: int) -> bool:
+        """Return whether the next batch is full or has waited long enough."""
+        return bool(self.outgoing) and (
+            len(self.outgoing) >= FLUSH_BODIES or now_ms >= self.since_ms + FLUSH_MS
+        )
+
+    @property
+    def deadline_ms(self) -> int | None:
+        """The latest time at which the next batch must be flushed, or None if it is empty."""
+        return self.since_ms + FLUSH_MS if self.outgoing else None
+
+    def keep(self, digest: bytes, count: int) -> None:
+        """Add `count` references to a stored batch."""
+        self.left[digest] = self.left.get(digest, 0) + count
+
+    def release(self, digest: bytes, count: int = 1) -> bool:
+        """Release `count` references to a stored batch. Return True if none remain, so that its row
+        can be deleted.
+        """
+        left = self.left.get(digest, 0) - count
+        if left > 0:
+            self.left[digest] = left
+            return False
+        self.left.pop(digest, None)
+        self.out.pop(digest, None)
+        return True

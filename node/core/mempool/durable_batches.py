@@ -1,0 +1,146 @@
+"""Persists and forwards pending transactions in batches, so that each has a database row and every
+validator has a copy.
+
+This module decides when a batch is written and forwarded, when its row is deleted, and when clients
+are told `received` or `accepted`. Transactions enter through `node.core.mempool.client_intake`,
+`node.core.mempool.peer_intake` and `node.core.mempool.restart_intake`.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+
+import msgspec
+
+from tallystick.network.wire.frames import Channel
+from tallystick.network.wire.ids import BodyId, NodeId
+from tallystick.network.wire.vote_signing import batch_digest
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.availability_acks import Holding, accepted
+from tallystick.node.core.mempool.batch_forwarder import Forwarding, SentBatch
+from tallystick.node.core.mempool.client_waiters import Submissions
+from tallystick.node.core.mempool.pending_upgrades import readers_of
+from tallystick.node.core.mempool.pool import UNFILED, Mempool, WaitingTransaction
+from tallystick.node.core.messages import BODY_MESSAGE, Forward
+
+encode_bodies = msgspec.msgpack.Encoder().encode
+"""Encodes the raw transactions of one batch as the value of a `schema.BATCH` row."""
+
+
+@dataclass(slots=True)
+class Batches:
+    """The mempool together with the database rows that store its transactions."""
+
+    ledger: Ledger
+    pool: Mempool
+    holding: Holding
+    submissions: Submissions = field(default_factory=Submissions)
+    forwarding: Forwarding = field(default_factory=Forwarding)
+    arrived: list[BodyId] = field(default_factory=list)
+    """Transactions that entered the mempool in this step. A proposal may be waiting for them."""
+
+    # -- Adding transactions -----------------------------------------------------------------------
+
+    def add(self, arrivals: Iterable[WaitingTransaction]) -> None:
+        """Add transactions to the mempool. All of them must have arrived through the same
+        validator.
+        """
+        ripe_ms = self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
+        self.arrived.extend(self.pool.add(*arrivals, ripe_ms=ripe_ms))
+
+    def add_stored(self, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
+        """Add transactions that are stored in the batch row `digest` to the mempool. `entry` is the
+        validator that received them from a client.
+        """
+        self.forwarding.keep(digest, len(bodies))
+        self.add([WaitingTransaction(body, UNFILED, entry, digest) for body in bodies])
+
+    def unknown(self, bodies: list[CheckedBody]) -> list[CheckedBody]:
+        """Return the transactions that can still be ordered: those that are not already pending,
+        not already ordered and not expired.
+        """
+        time_ms, ids = self.ledger.time_ms, {body.body_id for body in bodies}
+        old = self.pool.waiting(ids) | self.ledger.state.rejected_without_id(ids)
+        fresh = [
+            body
+            for body in bodies
+            if body.transaction.valid_until_ms >= time_ms and body.body_id not in old
+        ]
+        taken = self.ledger.state.ids.watch({body.key for body in fresh})
+        return [body for body in fresh if taken.get(body.key) != body.digest] if taken else fresh
+
+    # -- Persisting and forwarding -----------------------------------------------------------------
+
+    def flush(self, now_ms: int, step: Step, force: bool = False) -> None:
+        """Persist the batches that are due and forward them to all validators. With `force`, also
+        flush a batch that is not due yet.
+        """
+        forwarding = self.forwarding
+        while forwarding.due(now_ms) or (force and forwarding.outgoing):
+            leaving, wanted = forwarding.next_batch()
+            for body_id in leaving.keys() - self.pool.waiting(leaving):
+                del leaving[body_id]  # already final via another validator's batch
+            if not leaving:
+                continue
+            ids, raws = tuple(leaving), tuple(leaving.values())
+            digest = batch_digest(ids)
+            step.pairs[schema.BATCH + digest] = encode_bodies(raws)
+            forwarding.keep(digest, len(ids))
+            forwarding.out[digest] = SentBatch(ids, wanted)
+            self._release(self.pool.assign(ids, digest), step)
+            frame, readers = BODY_MESSAGE.encode(Forward(raws, wanted)), self._readers(ids)
+            for to in (None,) if readers is None else sorted(readers - {self.pool.own}):
+                step.send(Channel.BODIES, frame, to)
+            step.durable.received.append(ids)
+
+    def _readers(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:
+        """Return the validators that may receive this batch, or None if all may. A restricted
+        transaction is always alone in its batch.
+        """
+        body = self.pool.checked(ids[0])
+        return None if body is None else readers_of(body.transaction)
+
+    def on_received(self, ids: tuple[BodyId, ...], step: Step) -> None:
+        """Notify waiting clients that one of our own batches is now durable on this node."""
+        digest = batch_digest(ids)
+        batch = self.forwarding.out.get(digest)
+        self.submissions.received(ids)
+        if batch is not None:
+            batch.durable = True
+            if self.submissions.accept_waiters:
+                self.tell_acceptance(digest, batch)
+
+    def tell_acceptance(self, digest: bytes, batch: SentBatch) -> None:
+        """Report `accepted` to waiting clients if f+1 validators have signed that they store the
+        batch.
+        """
+        if self.holding.enough(digest, batch):
+            for body_id in batch.ids:
+                if self.submissions.awaited(body_id):
+                    self.submissions.tell(accepted(body_id, digest, batch))
+
+    # -- Removing transactions ---------------------------------------------------------------------
+
+    def remove(self, body_ids: Collection[BodyId], step: Step) -> list[WaitingTransaction]:
+        """Remove transactions from the mempool and delete batch rows that are no longer needed.
+        Return the transactions that were pending.
+        """
+        removed = self.pool.remove(body_ids)
+        if removed:
+            self.ledger.state.ids.unwatch([waiting.body.key for waiting in removed])
+            self._release([waiting.batch for waiting in removed], step)
+        return removed
+
+    def _release(self, batches: list[bytes], step: Step) -> None:
+        """Release one reference for each entry in `batches`, and delete rows that have no
+        references left.
+        """
+        if not batches:
+            return  # the common case: our clients' transactions had no row yet
+        for batch, count in Counter(batches).items():
+            if batch and self.forwarding.release(batch, count):
+                step.pairs[schema.BATCH + batch] = None

@@ -1,0 +1,107 @@
+"""Routes transactions into the mempool, and removes them when a block becomes final.
+
+Transactions come from clients (`node.core.mempool.client_intake`), from other validators
+(`node.core.mempool.peer_intake`), or from disk after a restart (`node.core.mempool.restart_intake`). Their
+signatures are verified outside the core, and each result is routed back to the source that
+requested it.
+"""
+
+from collections.abc import Callable, Iterable
+
+from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
+from tallystick.contracts.state_machine import kinds_of
+from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.block_time import TimeOfDay
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import BodyVerdict
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.mempool.availability_acks import Holding
+from tallystick.node.core.mempool.client_intake import ClientIntake
+from tallystick.node.core.mempool.durable_batches import Batches
+from tallystick.node.core.mempool.peer_intake import MemberIntake
+from tallystick.node.core.mempool.pending_upgrades import Raises
+from tallystick.node.core.mempool.pool import Mempool, WaitingTransaction
+from tallystick.node.core.mempool.prechecks import about_clocks, file_anew
+from tallystick.node.core.mempool.restart_intake import DiskIntake
+from tallystick.node.core.mempool.tx_origins import Checks, FromClient, FromMember
+from tallystick.node.core.ports import VerifyVote, VoteSigner
+
+
+class Intake:
+    """The mempool's three sources of transactions: clients, other validators and the disk."""
+
+    __slots__ = ("batches", "checks", "clients", "clock", "disk", "members", "raises")
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        pool: Mempool,
+        signer: VoteSigner,
+        verify: VerifyVote,
+        clock: TimeOfDay,
+        is_awaited: Callable[[BodyId], bool],
+    ) -> None:
+        """Create the intake. `is_awaited` returns whether a non-final block consists of only the
+        given transaction.
+        """
+        self.clock = clock
+        self.checks = Checks()
+        self.batches = Batches(ledger, pool, Holding(ledger, signer, verify))
+        self.clients = ClientIntake(self.batches, self.checks, clock, is_awaited)
+        self.members = MemberIntake(self.batches, self.checks, clock)
+        self.disk = DiskIntake(self.batches, self.checks)
+        self.raises = Raises(ledger, pool)
+
+    def on_checked(
+        self, token: int, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
+    ) -> None:
+        """Route verification results to the source that requested them."""
+        origin = self.checks.end(token)
+        if isinstance(origin, FromClient):
+            self.clients.on_checked(origin, verdicts, now_ms, step)
+        elif isinstance(origin, FromMember):
+            self.members.on_checked(origin, verdicts, now_ms, step)
+        else:
+            self.disk.on_checked(origin, verdicts, step)
+
+    def on_final(self, layer: Layer, step: Step) -> None:
+        """Remove a final block's transactions from the mempool, and tell waiting clients where
+        their receipts are.
+        """
+        batches, header = self.batches, layer.header
+        ledger, pool, submissions = batches.ledger, batches.pool, batches.submissions
+        body_ids = [body.body_id for body in layer.bodies]
+        batches.remove(body_ids, step)
+        file_anew(pool, ledger, layer)
+        places: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
+        rivals = pool.rivals(layer.changes.taken)
+        if rivals:
+            # Other encodings with the same digest are duplicates, so their clients get the same
+            # receipt.
+            batches.remove([body_id for each in rivals.values() for body_id in each], step)
+            places = [
+                (index, each)
+                for index, body in enumerate(layer.bodies)
+                for each in (body.body_id, *rivals.get(body.digest, ()))
+            ]
+        submissions.final(header.height, places)
+        for waiting in batches.remove(pool.expired(header.time_ms), step):
+            past = RejectReason.PAST_DEADLINE
+            detail = about_clocks(ledger, past, self.clock, self.clock.final_ms)
+            submissions.tell(Answer("refused", waiting.body.body_id, past, detail))
+        if LEVEL_KEY in layer.changes.records:
+            level = level_in(ledger.state.record(LEVEL_KEY))
+            pool.raised(kinds_of(level))
+            late = [each.body.body_id for each in pool.raises if _leads_to(each) <= level.number]
+            for each in batches.remove(late, step):
+                submissions.tell(Answer("refused", each.body.body_id, RejectReason.WRONG_LEVEL))
+            step.trace("level-raised", level=level.number, height=header.height)
+        pool.ripen(header.time_ms + ledger.genesis.parameters.max_validity_ms)
+
+
+def _leads_to(waiting: WaitingTransaction) -> int:
+    """Return the target level of a pending protocol upgrade."""
+    return getattr(waiting.body.transaction, "level", 0)

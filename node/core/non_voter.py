@@ -1,0 +1,45 @@
+"""A no-op consensus engine for a non-voter: a removed validator, a new bank, or a spare that is
+waiting for its epoch.
+
+It signs and orders nothing. The replica follows certified blocks like an observer, and switches to
+a real engine as soon as a block opens an epoch that includes this node.
+"""
+
+from tallystick.consensus import engine_api
+from tallystick.consensus.stall_status import Phase, Waiting
+from tallystick.network.wire.ids import Height, View
+
+NEVER_MS = 2**62
+
+
+class Bystander:
+    """A `consensus.engine_api.Engine` for non-voters, which accepts all events and returns no effects."""
+
+    __slots__ = ("_height", "_members", "_setup", "_since_ms", "_view")
+
+    def __init__(self, setup: engine_api.Setup, restored: engine_api.Restored, now_ms: int) -> None:
+        self._since_ms = now_ms + setup.timing.idle_block_ms
+        """When the next block is due. The node is not considered stalled while blocks keep
+        arriving.
+        """
+        self._members = sorted(setup.vote_keys)
+        self._setup = setup
+        self._height, self._view = restored.final_height, View(0)
+
+    def handle(self, event: engine_api.Event, now_ms: int) -> list[engine_api.Effect]:
+        """Track the final blocks that the replica fetches, and ignore all other events."""
+        if isinstance(event, engine_api.CaughtUp):
+            self._height, self._view = event.certificate.height, event.certificate.view
+            self._since_ms = now_ms + self._setup.timing.idle_block_ms
+        return []
+
+    @property
+    def deadline_ms(self) -> int:
+        return NEVER_MS
+
+    def status(self) -> engine_api.EngineStatus:
+        leader = self._members[self._view % len(self._members)]
+        what = f"an epoch whose validator set includes member {self._setup.me}"
+        height = Height(self._height + 1)
+        waiting = Waiting(Phase.PEOPLE, (), 0, self._since_ms, height, what)
+        return engine_api.EngineStatus(self._view, False, leader, self._height, 0, waiting, None)

@@ -1,0 +1,193 @@
+"""The core of an observer: a read-only node that fetches certified blocks, re-executes them and
+compares the results.
+
+An observer has no vote key and sends only requests on the catch-up channel. If a certified result
+differs from its own, it halts and reports the difference. It never serves unverified data.
+"""
+
+from dataclasses import replace
+
+from tallystick.consensus.stall_status import Phase, Waiting, names
+from tallystick.network.wire.errors import InvariantError, Refused
+from tallystick.network.wire.frames import Channel, unpack
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.keys import verify_vote
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.node.core.block_time import TimeOfDay, clock_alarm
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.effects import Effects
+from tallystick.node.core.events import (
+    BodiesChecked,
+    ClockSet,
+    Event,
+    Forget,
+    PeerDown,
+    PeerFrame,
+    PeerUp,
+    Persisted,
+    Tick,
+)
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.messages import CATCH_UP_MESSAGE, BelowSnapshot, Blocks
+from tallystick.node.core.outage_timers import Moments
+from tallystick.node.core.ports import Store, VerifyVote
+from tallystick.node.core.stall_diagnosis import around
+from tallystick.node.core.status import NodeStatus
+from tallystick.node.core.sync.catch_up import CatchUp
+from tallystick.node.core.sync.ledger_reader import LedgerReader
+
+POLL_MS = 200
+"""How long to wait before polling again after a response with no new blocks."""
+
+TICK_MS_MIN = 20
+"""Minimum interval between ticks. Faster ticks are useless while there are no peers or blocks are
+being verified.
+"""
+
+
+class Follower:
+    """The state machine of an observer, with the same interface as `Replica`."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        genesis: Genesis,
+        store: Store,
+        now_ms: int,
+        verify: VerifyVote = verify_vote,
+    ) -> None:
+        self.me = me
+        self.ledger = Ledger(genesis, store)
+        self.reader = LedgerReader(self.ledger)
+        self.catch_up = CatchUp(self.ledger, verify)
+        self.peers_up: set[NodeId] = set()
+        self.halted: str | None = None
+        self.blocks_executed = 0
+        self._store = store
+        self._token = 0
+        self._checks = 0
+        self._clock = TimeOfDay(final_ms=now_ms)
+        self._poll_ms = now_ms
+        self._moved_ms = now_ms
+        self._moments = Moments.of(me, self.ledger.members.ids, self.ledger.height, now_ms)
+
+    def handle(self, event: Event, now_ms: int) -> Effects:
+        """Process one event and return its effects. A mismatch with a certified result is reported
+        as `Halt`.
+        """
+        step = Step()
+        if self.halted is not None:
+            return Effects()
+        try:
+            self._dispatch(event, now_ms, step)
+            self._ask(now_ms, step)
+        except InvariantError as error:
+            self.halted = str(error)
+            halt = Step()
+            halt.halt(self.halted)
+            return halt.effects(None, now_ms)
+        step.pairs.update(self.ledger.rows.drain())
+        token = None
+        if step.must_persist:
+            token = self._token = self._token + 1
+            self._store.stage(step.pairs)
+        deadline_ms = max(self.catch_up.deadline_ms or self._poll_ms, now_ms + TICK_MS_MIN)
+        return step.effects(token, deadline_ms)
+
+    def _dispatch(self, event: Event, now_ms: int, step: Step) -> None:
+        match event:
+            case PeerFrame(peer, frame):
+                self._on_frame(peer, frame, now_ms, step)
+            case BodiesChecked(_, verdicts):
+                for layer in self.catch_up.on_checked(verdicts):
+                    self._moved_ms = now_ms
+                    self.blocks_executed += 1
+                    self.reader.remember(layer)
+                    step.trace("block-final", height=layer.header.height, **layer.tally())
+                self._poll_ms = now_ms
+            case PeerUp(peer):
+                self.peers_up.add(peer)
+                self._moments.up(peer)
+            case PeerDown(peer):
+                self.peers_up.discard(peer)
+                self._moments.down(peer, now_ms)
+            case Forget(pairs, read_at):
+                self.ledger.forget(pairs, read_at)
+            case ClockSet(ahead_ms):
+                self._clock.ahead_ms = ahead_ms
+            case Tick():
+                self._clock.look(now_ms, self.ledger.time_ms)
+            case Persisted():
+                pass
+            case _:
+                step.trace("not-for-an-observer", event=type(event).__name__)
+
+    def _on_frame(self, peer: NodeId, frame: bytes, now_ms: int, step: Step) -> None:
+        try:
+            channel, payload = unpack(frame)
+            message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
+        except Refused as refused:
+            return step.trace("peer-garbage", peer=peer, reason=refused.reason.code)
+        if isinstance(message, Blocks | BelowSnapshot) and self.catch_up.owes(peer):
+            bodies = self.catch_up.on_blocks(message)
+            if bodies is None:
+                self._poll_ms = now_ms + POLL_MS
+            else:
+                self._checks += 1
+                step.check(self._checks, bodies, body_ids(bodies))
+        return None
+
+    def _ask(self, now_ms: int, step: Step) -> None:
+        if now_ms < self._poll_ms:
+            return
+        asked = self.catch_up.ask(now_ms, sorted(self.peers_up & set(self.ledger.members.ids)))
+        if asked is not None:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
+
+    @property
+    def leads(self) -> bool:
+        """Always False, because an observer is never the leader."""
+        return False
+
+    @property
+    def has_room(self) -> bool:
+        """Always False, because an observer does not accept transactions."""
+        return False
+
+    def status(self) -> NodeStatus:
+        ledger, clock = self.ledger, self._clock
+        header, certificate = ledger.blocks.header, ledger.blocks.certificate
+        waiting, down = self._waiting(), self._moments.down_since_ms.items()
+        return NodeStatus(
+            self.me,
+            ledger.genesis.engine,
+            ledger.members.epoch,
+            certificate.view if certificate is not None else 0,
+            NodeId(header.proposer if header is not None else 0),
+            ledger.height,
+            ledger.link,
+            ledger.state.root,
+            ledger.time_ms,
+            0,
+            tuple(sorted(self.peers_up)),
+            0,
+            replace(waiting, since_ms=clock.at(waiting.since_ms)),
+            None,
+            self.halted,
+            self.blocks_executed,
+            tuple(sorted((peer, clock.at(since_ms)) for peer, since_ms in down)),
+            final_since_start=self.blocks_executed > 0,
+            first=ledger.first,
+            clock_ahead_ms=clock.off_ms,
+            clock_alarm=clock_alarm(clock.off_ms, ledger.time_ms, ledger.genesis.parameters),
+        )
+
+    def _waiting(self) -> Waiting:
+        up = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
+        down = tuple(sorted(self._moments.down_since_ms))
+        phase = Phase.CATCH_UP if up else Phase.CONNECTIONS
+        what = "the next certified block" if up else f"a connection to one of {names(down)}"
+        since_ms = self._moved_ms + self.ledger.genesis.parameters.idle_block_ms
+        waiting = Waiting(phase, up or down, 1, since_ms, self.ledger.height + 1, what)
+        return around(waiting, self._moments, None, self.catch_up, list(up), self.halted)

@@ -1,0 +1,131 @@
+"""Detects a leader that keeps one bank's transactions out of its blocks, so that it can be
+replaced.
+
+A bank's oldest pending transaction is overdue once it has been sent to the current leader twice.
+After that, a final block that omits it is unfair to the bank if the block contains none of the
+bank's transactions, or contains one that arrived later. An honest leader never builds such a block:
+it starts with the bank that has the oldest transaction, includes something from every bank, and
+takes each bank's oldest transactions first.
+
+The engine performs the view change. Under Raft, leaders are trusted not to censor, and nothing is
+counted.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from tallystick.consensus.engine_api import CensorshipDetected, Engine
+from tallystick.contracts.state_machine import work_of
+from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.ids import BodyId
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.mempool.pool import STRANGER, Mempool
+
+UNFAIR_BLOCKS_MAX = 16
+"""Number of unfair blocks after which the leader is replaced. It exceeds the number of proposals
+that a leader can have in flight when it first sees a transaction, yet a censored bank waits only
+milliseconds under load.
+"""
+
+
+@dataclass(slots=True)
+class _Tracked:
+    oldest: BodyId
+    since: int
+    """The mempool's arrival count when the transaction became overdue. Transactions with higher
+    numbers arrived much later.
+    """
+    unfair: int = 0
+
+
+@dataclass(slots=True)
+class Fairness:
+    """Counts, for each bank, the final blocks in which the current leader skipped an overdue
+    transaction.
+    """
+
+    pool: Mempool
+    transactions_max: int
+    """The block's transaction limit. If more banks than this are waiting, an honest block cannot
+    serve them all, and nothing is counted.
+    """
+    work_max: int
+    """The block's execution cost limit. Nothing is counted unless one transaction per bank fits in
+    half of it, because the leader's oldest transactions may cost more than ours.
+    """
+    _marks: tuple[int, ...] = ()
+    """The arrival numbers up to which all transactions were sent to this leader, for the last two
+    resends. Later ones are not counted, so that a validator cannot unseat the leader by withholding
+    a transaction from it alone.
+    """
+    _banks: dict[int, _Tracked] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, pool: Mempool, parameters: Parameters) -> "Fairness":
+        return cls(pool, parameters.block_transactions_max, parameters.block_work_max)
+
+    def view_entered(self) -> None:
+        """Reset the counts for a new leader."""
+        self._marks = ()
+        self._banks.clear()
+
+    def sent_on(self, up_to: int) -> None:
+        """Record that all orderable transactions up to arrival number `up_to` were sent to the
+        leader. Called about once per second.
+        """
+        self._marks = (*self._marks, up_to)[-2:]
+
+    def served_by(self, bodies: Sequence[CheckedBody]) -> dict[int, int] | None:
+        """Return the highest arrival number per bank among a block's transactions. Call this before
+        they leave the mempool.
+
+        Return None if nothing is overdue, in which case a block costs only one comparison.
+        """
+        if len(self._marks) < 2 or self.pool.oldest_number > min(self._marks):
+            return None
+        served: dict[int, int] = {}
+        for body in bodies:
+            waiting = self.pool.get(body.body_id)
+            if waiting is not None:
+                bank = self.pool.bank(waiting)
+                served[bank] = max(served.get(bank, 0), waiting.number)
+        return served
+
+    def _work(self, heads: dict[int, tuple[BodyId, int]]) -> int:
+        """Return the total execution cost of each bank's oldest transaction."""
+        waiting = [self.pool.get(body_id) for body_id, _ in heads.values()]
+        return sum(work_of(each.body.transaction) for each in waiting if each is not None)
+
+    def passed_over(self, served: dict[int, int], engine: Engine) -> CensorshipDetected | None:
+        """Return a censorship event for the engine if a bank has been skipped too often, or None.
+        Call this after the block's transactions have left the mempool.
+        """
+        bank = self.count(served)
+        return None if bank is None else CensorshipDetected(engine.status().view, bank)
+
+    def count(self, served: dict[int, int]) -> int | None:
+        """Update the unfair-block counts, and return a bank that has been skipped too often, or
+        None.
+        """
+        heads = self.pool.heads()
+        if len(heads) > self.transactions_max or 2 * self._work(heads) > self.work_max:
+            return None
+        for bank in [bank for bank in self._banks if bank not in heads]:
+            del self._banks[bank]
+        overdue = min(self._marks)
+        for bank, (body_id, number) in sorted(heads.items()):
+            if bank == STRANGER or number > overdue:
+                self._banks.pop(bank, None)
+                continue
+            tracked = self._banks.get(bank)
+            if tracked is None or (tracked.oldest != body_id and bank in served):
+                self._banks[bank] = _Tracked(body_id, self.pool.arrived)
+                continue
+            # The previous oldest transaction may have expired, which does not count as serving the
+            # bank.
+            tracked.oldest = body_id
+            if bank not in served or served[bank] > tracked.since:
+                tracked.unfair += 1
+            if tracked.unfair >= UNFAIR_BLOCKS_MAX:
+                return bank
+        return None

@@ -1,0 +1,70 @@
+"""Builds a validator's status report, and raises an alert when its clock diverges from block time.
+
+`node.core.stall_diagnosis` determines what the node is waiting for.
+"""
+
+from dataclasses import replace
+
+from tallystick.consensus.engine_api import EngineStatus
+from tallystick.consensus.stall_status import Phase
+from tallystick.node.core.allowed_peers import was_put_out
+from tallystick.node.core.block_time import TimeOfDay, clock_alarm
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.outage_timers import Moments
+from tallystick.node.core.peers import Peers
+from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.stall_diagnosis import PUT_OUT, around
+from tallystick.node.core.status import NodeStatus
+from tallystick.node.core.sync.catch_up import CatchUp
+
+
+def tell_clock(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> None:
+    """Alert the operator when this machine's clock diverges from block time, and again when it
+    recovers.
+    """
+    if sentence := clock.news(now_ms, ledger.time_ms, ledger.genesis.parameters):
+        step.trace("alarm", sentence=sentence)
+
+
+def status_of(
+    engine: EngineStatus,
+    ledger: Ledger,
+    judging: Judging,
+    catch_up: CatchUp,
+    peers: Peers,
+    moments: Moments,
+    clock: TimeOfDay,
+    pool_size: int,
+    halted: str | None,
+) -> NodeStatus:
+    """Return a validator's status. Times are converted from the monotonic clock to wall-clock
+    time.
+    """
+    waiting = around(engine.waiting, moments, judging, catch_up, peers.members, halted)
+    if moments.me not in ledger.members and was_put_out(ledger, moments.me):
+        waiting = replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=PUT_OUT)
+    down = moments.down_since_ms.items()
+    return NodeStatus(
+        node=moments.me,
+        engine=ledger.genesis.engine,
+        epoch=ledger.members.epoch,
+        view=engine.view,
+        leader=engine.leader,
+        height=ledger.height,
+        link=ledger.link,
+        state_root=ledger.state.root,
+        block_time_ms=ledger.time_ms,
+        pool_size=pool_size,
+        peers_up=tuple(sorted(peers.up)),
+        in_flight=engine.in_flight,
+        waiting=replace(waiting, since_ms=clock.at(waiting.since_ms)),
+        alarm=engine.alarm,
+        halted=halted,
+        peers_down=tuple(sorted((peer, clock.at(since_ms)) for peer, since_ms in down)),
+        catch_up_to=catch_up.target.height if catch_up.target and catch_up.behind else None,
+        final_since_start=ledger.height > moments.began_at_height,
+        first=ledger.first,
+        clock_ahead_ms=clock.off_ms,
+        clock_alarm=clock_alarm(clock.off_ms, ledger.time_ms, ledger.genesis.parameters),
+    )

@@ -1,0 +1,192 @@
+"""Builds and verifies block outlines: a block's header, result and outcomes, plus only the
+transactions that consumed no id.
+
+A node that joins from a snapshot stores earlier blocks in this form. Given a trusted block hash, an
+outline can be fully verified: the outcomes are the leaves of `receipts_root`, and they identify the
+leaves of `tx_root` and the consumed ids. A transaction that consumed no id cannot be ordered again
+until its deadline, which appears only in the transaction itself, so those transactions are
+included.
+
+`BlockRecord.bodies` has an empty entry for each omitted transaction. Outcomes with their own cause
+resolve payments from earlier blocks and come last. `node.maintenance.join.snapshot_import` checks that the
+block hash is certified.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from tallystick.contracts.replay_protection import TAKES_NO_ID
+from tallystick.network.proofs.merkle import leaf_hash, root_of
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
+from tallystick.network.wire.blocks import NO_CHANGE
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import body_id, decode
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord, own_outcomes
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.messages import AskOutlines, BelowSnapshot, BlockOutline, Outlines
+from tallystick.node.core.ports import Pairs
+
+RUN_READ_BYTES = 256 * 1024
+"""A range of outlines ends once this many bytes have been read for it, which takes the serving node
+2 to 4 ms.
+"""
+
+BLOCK_BYTES = 700
+"""Approximate size of a block's header, result and certificate."""
+
+RUN_BLOCKS_MAX = 64
+"""A range also ends after this many blocks, as soon as the last one has its own certificate."""
+
+PART_BYTES = 3
+"""Size of the length prefix of each transaction and outcome in a response."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_BLANK = b""
+
+
+def is_whole(record: BlockRecord) -> bool:
+    """Return whether the stored block includes all of its transactions."""
+    return all(record.bodies)
+
+
+def body_ids_of(record: BlockRecord) -> list[bytes]:
+    """Return the body ids of all of a block's transactions, including those that are not stored."""
+    if is_whole(record):
+        return [body_id(raw) for raw in record.bodies]
+    return [OUTCOME.decode(encoded).body_id for encoded in own_outcomes(record)]
+
+
+def blanked(record: BlockRecord) -> BlockRecord:
+    """Return a copy of a stored block without findings, keeping only the transactions that consumed
+    no id. The others become empty entries.
+    """
+    kept = [
+        raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _BLANK
+        for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
+    ]
+    parts = record.header, record.result, record.certificate
+    return BlockRecord(*parts, tuple(kept), record.outcomes)
+
+
+# -- Serving ---------------------------------------------------------------------------------------
+
+
+def outline_of(record: BlockRecord) -> BlockOutline:
+    """Return the outline of a stored block, whether or not all of its transactions are stored."""
+    alone = [
+        raw
+        for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
+        if OUTCOME.decode(encoded).reason in TAKES_NO_ID
+    ]
+    return BlockOutline(record.header, record.result, record.outcomes, tuple(alone))
+
+
+def size_of(outline: BlockOutline) -> int:
+    """Return an upper estimate of an outline's size in a response, in bytes."""
+    outcomes, alone = outline.outcomes, outline.alone
+    parts = PART_BYTES * (len(outcomes) + len(alone))
+    return BLOCK_BYTES + parts + sum(map(len, alone)) + sum(map(len, outcomes))
+
+
+def outlines_from(
+    ledger: Ledger, asked: AskOutlines, run_bytes_max: int
+) -> tuple[Outlines | BelowSnapshot, int]:
+    """Return a range of block outlines and the number of bytes read to build it.
+
+    The range ends at a block that has its own certificate, at `asked.last`, or at the end of an
+    epoch.
+    """
+    if asked.height < ledger.first:
+        return BelowSnapshot(asked.height, ledger.first), 0
+    blocks: list[BlockOutline] = []
+    certificate: Certificate | None = None
+    complete = read = size = 0
+    opens = None
+    at = max(1, asked.height)
+    while at <= min(ledger.height, asked.last) and len(blocks) < 2 * RUN_BLOCKS_MAX:
+        record = ledger.block(at)
+        if record is None:
+            break
+        outline = outline_of(record)
+        read += BLOCK_BYTES + sum(map(len, record.bodies)) + sum(map(len, record.outcomes))
+        size += size_of(outline)
+        if size > run_bytes_max:
+            break
+        blocks.append(outline)
+        own = record.certificate.height == at
+        if own or at == asked.last:
+            complete, certificate = len(blocks), record.certificate if own else None
+            if record.result.next_epoch != NO_CHANGE:
+                opens = ledger.step_to(record.header.epoch + 1).members
+                break
+            if len(blocks) >= RUN_BLOCKS_MAX or read >= RUN_READ_BYTES:
+                break
+        at += 1
+    run = tuple(blocks[:complete])
+    return Outlines(asked.height, ledger.height, run, certificate, opens), read
+
+
+# -- Receiving -------------------------------------------------------------------------------------
+
+
+def check_outline(outline: BlockOutline) -> list[Outcome]:
+    """Verify an outline against its header and result, and return its decoded outcomes. Raises
+    `Refused` with a description of any mismatch.
+    """
+    header, result, height = outline.header, outline.result, outline.header.height
+    outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
+    if root_of([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
+        raise _false(f"the outcomes of block {height} do not match its receipts root")
+    ordered = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
+    if root_of([outcome.body_id for outcome in ordered]) != header.tx_root:
+        raise _false(f"the outcomes of block {height} do not match its transactions")
+    if [(each.height, each.index) for each in outcomes] != [
+        (height, index) for index in range(len(outcomes))
+    ]:
+        raise _false(f"the outcomes of block {height} have the wrong heights or indexes")
+    if ordered != outcomes[: len(ordered)]:
+        raise _false(
+            f"the outcomes of block {height} are out of order: those of its own transactions must "
+            "come first"
+        )
+    wanted = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
+    if [body_id(raw) for raw in outline.alone] != wanted:
+        raise _false(
+            f"the transactions included for block {height} are not the ones that consumed no id"
+        )
+    return outcomes
+
+
+def rows_of(outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Certificate) -> Pairs:
+    """Return the rows that `Ledger.apply` would write for an outlined block, except its hash and
+    epoch rows. Omitted transactions are stored as empty entries.
+    """
+    height, time_ms, rows = outline.header.height, outline.header.time_ms, Pairs()
+    bodies: list[bytes] = []
+    alone = iter(outline.alone)
+    for index, outcome in enumerate(outcomes):
+        if outcome.cause != Cause.TRANSACTION:
+            rows[schema.ENDED + outcome.digest] = schema.place(height, index, time_ms)
+            continue
+        if outcome.reason in TAKES_NO_ID:
+            raw = next(alone)
+            until = decode(raw).valid_until_ms
+            rows[schema.REJECTED + outcome.body_id] = schema.place(height, index, until)
+        else:
+            raw = _BLANK
+            place = schema.place(height, index, time_ms)
+            rows[schema.TAKEN + outcome.account + outcome.id] = outcome.digest + place
+        bodies.append(raw)
+    record = BlockRecord(
+        outline.header, outline.result, certificate, tuple(bodies), outline.outcomes
+    )
+    rows[schema.at_height(schema.BLOCK, height)] = _encode(record)
+    return rows
+
+
+def _false(what: str) -> Refused:
+    return Refused(RejectReason.BAD_PROOF, what)

@@ -1,0 +1,121 @@
+"""Serves ranges of final blocks, with their transactions, to indexers such as the books service
+(`services.books`).
+
+A range contains everything needed to verify it and to build receipts from it. It ends with a block
+that has its own certificate. The earlier blocks are proven against that block's history tree, whose
+peaks are included. `services.books.sync.block_verifier` verifies a range.
+"""
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta, Raw, Struct
+
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.ids import Height
+from tallystick.network.wire.membership import EpochMembers
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.ledger import Ledger
+
+RUN_BYTES: Final = 1024 * 1024
+"""A range ends once it reaches this size, which takes the node a few milliseconds to serve."""
+RUN_BLOCKS: Final = 64
+"""A range also ends after this many blocks. An empty block, as on an idle network, costs about as
+much as ten payments.
+"""
+RUN_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Maximum accepted size of a range. Blocks that a node fetched during catch-up share one
+certificate and must be served together: up to 64 blocks or 4 MB of transactions.
+"""
+
+
+class RunBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One final block in a block range."""
+
+    header: Header
+    result: Result
+    bodies: tuple[bytes, ...]
+    """All of the block's raw transactions."""
+    outcomes: tuple[bytes, ...]
+    findings: tuple[bytes, ...]
+    """For each transaction, the encoded `ShownFindings` that its outcome commits to, or empty
+    bytes. The tuple is empty if no rule ran, below protocol level 2, or if the node no longer has
+    the findings.
+    """
+
+
+class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """Consecutive final blocks of one epoch, in ascending order."""
+
+    version: Literal[1]
+    blocks: Annotated[tuple[RunBlock, ...], Meta(min_length=1)]
+    certificate: Certificate
+    """The quorum certificate of the last block."""
+    peaks: Annotated[bytes, Meta(max_length=32 * 64)]
+    """The `merkle.Log.peaks` of the block hashes below the first block. Empty for a single block,
+    which needs no history proof.
+    """
+    opens: EpochMembers | None
+    """The next validator set, if the last block closes its epoch."""
+
+
+BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RUN_BYTES_MAX)
+
+
+class GivenRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A node's response to a request for a block range."""
+
+    height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
+    """Height of the node's last final block. This is unverified, and nothing depends on it."""
+    run: Raw
+    """An encoded `BlockRun`, or nil if the requested block does not exist yet."""
+
+
+class _Stored(Struct, array_like=True, frozen=True):
+    """A `BlockRecord` in either format, with its transactions and outcomes left undecoded."""
+
+    header: Header
+    result: Result
+    certificate: Certificate
+    bodies: Raw
+    outcomes: Raw
+    findings: Raw = Raw(b"\x90")
+
+
+_stored = msgspec.msgpack.Decoder(_Stored).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def run_from(ledger: Ledger, first: int) -> bytes:
+    """Return the encoded `GivenRun` of the final blocks starting at height `first`.
+
+    Raises `Refused(BELOW_SNAPSHOT)` if this node no longer has their transactions.
+    """
+    if first < ledger.blocks.whole_from:
+        raise Refused(
+            RejectReason.BELOW_SNAPSHOT,
+            f"This node has complete blocks only from height {ledger.blocks.whole_from} "
+            "onward. Try another node.",
+            whole_from=ledger.blocks.whole_from,
+        )
+    if first > ledger.height:
+        return _encode((ledger.height, None))
+    blocks: list[tuple[Header, Result, Raw, Raw, Raw]] = []
+    size = 0
+    while True:
+        height = first + len(blocks)
+        row = ledger.rows.get(schema.at_height(schema.BLOCK, height))
+        found = _stored(present(row, "a final block is missing from the database", height=height))
+        blocks.append((found.header, found.result, found.bodies, found.outcomes, found.findings))
+        size += len(found.bodies) + len(found.outcomes) + len(found.findings)
+        closes = found.result.next_epoch != NO_CHANGE
+        full = size >= RUN_BYTES or len(blocks) >= RUN_BLOCKS or height == ledger.height
+        if (full or closes) and found.certificate.height == height:
+            break
+    peaks = ledger.blocks.history.peaks(first) if len(blocks) > 1 else b""
+    opens = ledger.step_to(found.header.epoch + 1).members if closes else None
+    return _encode((ledger.height, (1, blocks, found.certificate, peaks, opens)))

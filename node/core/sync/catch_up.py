@@ -1,0 +1,294 @@
+"""Fetches missing final blocks from peers.
+
+A range of blocks is executed only if it forms an unbroken hash chain that ends in a certified
+block. The catch-up target always comes from a certificate and never from a peer's claim, and every
+transaction is verified and executed again. If a response is unusable, the next peer is asked.
+"""
+
+from dataclasses import dataclass, field
+
+from tallystick.contracts.protocol_levels import LEVELS, meaning_of, too_new
+from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.errors import InvariantError, Refused
+from tallystick.network.wire.ids import BodyId, Link, NodeId
+from tallystick.network.wire.keys import verify_vote
+from tallystick.network.wire.transactions import RaiseLevel
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.node.core.events import BodyVerdict, CheckedBody
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.mempool.pool import Mempool
+from tallystick.node.core.messages import AskBlocks, BelowSnapshot, Blocks, FinalBlock
+from tallystick.node.core.ports import VerifyVote
+
+PATIENCE_MS = 1_000
+"""How long to wait for a response before asking the next validator."""
+
+RUN_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
+"""Maximum size of a block range that is accepted or sent. Blocks stored under one certificate must
+fit in a single frame when they are served later.
+"""
+
+SETTLE_MS = 100
+"""Delay before requesting a certified block that we have not executed, because it is usually
+already in transit.
+"""
+
+
+@dataclass(slots=True)
+class Run:
+    """A range of certified blocks whose transactions are being verified."""
+
+    first: int
+    blocks: tuple[FinalBlock, ...]
+    certificate: Certificate
+
+
+@dataclass(slots=True)
+class CatchUp:
+    """Requests, verifies and applies the final blocks that this node is missing."""
+
+    ledger: Ledger
+    verify: VerifyVote = verify_vote
+    target: Certificate | None = None
+    """The highest known certificate for a block that we are missing."""
+    checking: Run | None = None
+    _asked_ms: int | None = None
+    _ask_from_ms: int = 0
+    _turn: int = field(default=0)
+    _poll_ms: int | None = None
+    """When to poll for blocks even though no certificate shows that any are missing. None if no
+    poll is scheduled.
+    """
+    _polled: bool = False
+    """True if the last request was a poll, with no certificate showing missing blocks."""
+    _hinted_ms: int | None = None
+    _hinted_by: NodeId | None = None
+    too_late: int = 0
+    """Number of consecutive responses saying that the peer has pruned the next block."""
+    owing: set[NodeId] = field(default_factory=set)
+    """Validators with an unanswered request. Blocks from any other peer are ignored."""
+
+    @property
+    def behind(self) -> bool:
+        return self.target is not None and self.target.height > self.ledger.height
+
+    def toward(self, certificate: Certificate, now_ms: int) -> None:
+        """Set a verified certificate as the catch-up target."""
+        if not self.behind:
+            self._ask_from_ms = now_ms + SETTLE_MS
+            if self._polled:
+                # The validator that sent the hint may be withholding its response, so ask others
+                # now.
+                self._asked_ms = None
+        if certificate.height > max(self.ledger.height, self.target.height if self.target else 0):
+            self.target = certificate
+
+    def poll(self, at_ms: int | None) -> None:
+        """Schedule one request for blocks at `at_ms`, even if none are known to be missing. None
+        cancels the poll.
+        """
+        self._poll_ms = at_ms
+
+    def hint(self, peer: NodeId, now_ms: int) -> None:
+        """Record an unverifiable hint that `peer` is ahead of us, and schedule a request to it.
+
+        Hints cost the sender nothing, so at most one is followed per `PATIENCE_MS`.
+        """
+        if self._hinted_ms is None or now_ms >= self._hinted_ms + PATIENCE_MS:
+            self._hinted_ms, self._hinted_by, self._poll_ms = now_ms, peer, now_ms + SETTLE_MS
+
+    @property
+    def wants(self) -> bool:
+        return self.behind or self._poll_ms is not None
+
+    # -- Requests ----------------------------------------------------------------------------------
+
+    def ask(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, AskBlocks] | None:
+        """Return the peer to ask and the block request to send now, or None if no request is
+        due.
+        """
+        if self.checking is not None or not peers or now_ms < self._from_ms:
+            return None
+        if self._asked_ms is not None and now_ms < self._asked_ms + PATIENCE_MS:
+            return None
+        if self._asked_ms is not None:
+            self._turn += 1  # the previous peer did not respond
+        self._asked_ms, self._polled = now_ms, not self.behind
+        hinted, self._hinted_by, self._poll_ms = self._hinted_by, None, None
+        peer = hinted if hinted in peers and not self.behind else peers[self._turn % len(peers)]
+        self.owing.add(peer)
+        return peer, AskBlocks(self.ledger.height + 1)
+
+    def owes(self, peer: NodeId) -> bool:
+        """Return whether `peer` has an outstanding block request, however old, and mark it as
+        answered.
+
+        Unsolicited blocks must be ignored. They cost the sender nothing, but would cost us an extra
+        request or delay the next one.
+        """
+        if peer not in self.owing:
+            return False
+        self.owing.remove(peer)
+        return True
+
+    @property
+    def deadline_ms(self) -> int | None:
+        """The earliest time at which `ask` can return a request, or None while blocks are being
+        verified.
+        """
+        if self.checking is not None:
+            return None
+        if self._asked_ms is None:
+            return self._from_ms
+        return max(self._from_ms, self._asked_ms + PATIENCE_MS)
+
+    @property
+    def _from_ms(self) -> int:
+        """The earliest time at which a request may be sent."""
+        return self._poll_ms if self._poll_ms is not None and not self.behind else self._ask_from_ms
+
+    def on_blocks(self, answer: Blocks | BelowSnapshot) -> tuple[bytes, ...] | None:
+        """Check a block response and return the transactions to verify next. Return None if the
+        response is unusable, so that the next validator is asked.
+        """
+        self._asked_ms = None
+        if self.checking is not None:
+            return None
+        self.too_late = self.too_late + 1 if isinstance(answer, BelowSnapshot) else 0
+        run = self._run_of(answer) if isinstance(answer, Blocks) else None
+        if run is None:
+            self._turn += 1
+            return None
+        self.checking = run
+        return tuple([raw for block in run.blocks for raw in block.bodies])
+
+    def _run_of(self, answer: Blocks) -> Run | None:
+        """Return the part of a response that is above our last final block, or None if it is not a
+        valid certified chain.
+        """
+        ledger, certificate = self.ledger, answer.certificate
+        skip = ledger.height + 1 - answer.height
+        if certificate is None or not 0 <= skip < len(answer.blocks):
+            return None
+        blocks = answer.blocks[skip:]
+        if sum(map(size_of, blocks)) > RUN_BYTES_MAX:
+            return None
+        link, epoch = ledger.link, ledger.members.epoch
+        if certificate.epoch != epoch:
+            return None
+        for height, block in enumerate(blocks, ledger.height + 1):
+            if block.header.epoch != epoch:
+                return None  # a range must not cross into another validator set's epoch
+            if block.header.height != height or block.header.parent_link != link:
+                return None
+            if block.header.tx_root != root_of(body_ids(block.bodies)):
+                return None  # the transactions do not match the header
+            link = link_of(block.header, block.result)
+        if certificate.link != link or not certificate.commits:
+            return None
+        try:
+            check_certificate(
+                certificate,
+                ledger.chain,
+                ledger.genesis.lane,
+                ledger.members.vote_keys,
+                self.verify,
+                ledger.members.quorum,
+            )
+        except Refused:
+            return None
+        return Run(ledger.height + 1, blocks, certificate)
+
+    # -- Execution ---------------------------------------------------------------------------------
+
+    def on_checked(self, verdicts: tuple[BodyVerdict, ...]) -> list[Layer]:
+        """Execute and finalize the fetched blocks, and return their layers.
+
+        Raises `InvariantError` if the result differs from the certified one. Either this node or
+        more than f validators then computed a wrong result, and the node must halt.
+        """
+        run, self.checking = self.checking, None
+        applied: list[Layer] = []
+        if run is None:
+            return applied
+        at = 0
+        for block in run.blocks:
+            bodies: list[CheckedBody] = []
+            for verdict in verdicts[at : at + len(block.bodies)]:
+                if not isinstance(verdict, CheckedBody):
+                    raise InvariantError(
+                        "a certified block contains a transaction that this node considers "
+                        "invalid. If other members run a newer release, install it",
+                        height=block.header.height,
+                        reason=verdict.reason.code,
+                    )
+                bodies.append(verdict)
+            at += len(block.bodies)
+            if block.header.height <= self.ledger.height:
+                continue  # finalized by votes in the meantime
+            applied.append(self._apply(block, bodies, run.certificate))
+        return applied
+
+    def _apply(
+        self, block: FinalBlock, bodies: list[CheckedBody], certificate: Certificate
+    ) -> Layer:
+        ledger, header = self.ledger, block.header
+        certified = link_of(header, block.result)
+        layer = ledger.layers.get(certified)
+        if layer is None:
+            parent = Link(header.parent_link)
+            fault = ledger.block_fault(parent, header.time_ms, bodies)
+            if bodies and isinstance(bodies[0].transaction, RaiseLevel):
+                _check_known(bodies[0].transaction)
+            if fault is not None:
+                raise InvariantError(
+                    "a certified block failed validation on this node",
+                    height=header.height,
+                    reason=fault.code,
+                )
+            layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
+        if layer.link != certified:
+            raise InvariantError(
+                "this node's execution result differs from the one that a quorum certified",
+                height=header.height,
+                own_state=layer.result.state_root,
+                certified_state=block.result.state_root,
+            )
+        return ledger.apply(certified, certificate)
+
+
+def _check_known(raises: RaiseLevel) -> None:
+    """Raise `InvariantError` if a certified protocol upgrade targets a level that this release does
+    not support or defines differently.
+    """
+    level = LEVELS.get(raises.level)
+    if level is None:
+        raise InvariantError(too_new(raises.level))
+    if raises.meaning != meaning_of(level):
+        raise InvariantError(
+            f"this release defines protocol level {raises.level} differently from the network. "
+            "Install the release that the other members run. No data is damaged"
+        )
+
+
+def looked_up(
+    bodies: tuple[bytes, ...], pool: Mempool
+) -> tuple[list[CheckedBody | None], tuple[bytes, ...], tuple[BodyId, ...]]:
+    """Look up raw transactions in the mempool to avoid verifying them twice.
+
+    Return the already verified transactions in order, with None for each unknown one, followed by
+    the bytes and the ids of the unknown ones.
+    """
+    ids = body_ids(bodies)
+    known = [pool.checked(body_id) for body_id in ids]
+    unknown = [at for at, body in enumerate(known) if body is None]
+    return known, tuple([bodies[at] for at in unknown]), tuple([ids[at] for at in unknown])
+
+
+def size_of(block: FinalBlock) -> int:
+    """Return an upper estimate of a block's size in a response, in bytes."""
+    return 300 + sum(map(len, block.bodies)) + 3 * len(block.bodies)

@@ -1,0 +1,269 @@
+"""Produces checkpoints jointly with the other validators by signing a share, collecting theirs and
+storing the aggregate.
+
+After a checkpoint's block is final, each validator signs the checkpoint statement and the
+signed-note text, and broadcasts its share. A node that has a quorum of shares aggregates them into
+one signature. A statement is persisted before its share is sent, and no other statement is ever
+signed at or below its height. Both signed texts derive only from the certified ledger, so honest
+validators sign the same content. Only the latest due block in a range is signed, and never the last
+block of an epoch.
+
+Signing takes 0.7 ms and verifying an aggregate takes 3 ms, once per `checkpoint_blocks` blocks. The
+cryptography is in `network.proofs.checkpoints` and `network.wire.bls`. The consensus engines are
+not involved.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from tallystick.network.proofs.checkpoints import (
+    KEPT,
+    Checkpoint,
+    KeptCheckpoint,
+    Statement,
+    bitmap_of,
+    check_checkpoint,
+    is_due,
+)
+from tallystick.network.proofs.quorum_certificates import CertVote
+from tallystick.network.wire import bls, bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.frames import Channel
+from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.membership import BlsSignature
+from tallystick.network.wire.transactions import SignatureBytes
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.ports import CheckpointSigner, VerifyVote, VoteSigner
+
+ROUNDS_MAX = 4
+"""Maximum number of checkpoints for which shares are collected at a time. Older ones are abandoned,
+and the next checkpoint covers their blocks.
+"""
+
+
+class Share(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One validator's signature share for a checkpoint."""
+
+    statement: Statement
+    signature: BlsSignature
+    """The signature of the statement, made with the checkpoint key."""
+    note_signature: SignatureBytes
+    """The signature of the signed-note text, made with the vote key."""
+
+
+SHARE = Codec(Share, bytes_max=bounds.CHECKPOINT_MESSAGE_BYTES_MAX)
+
+
+@dataclass(slots=True)
+class _Round:
+    """One checkpoint statement and the shares collected for it."""
+
+    statement: Statement
+    shares: dict[NodeId, Share] = field(default_factory=dict)
+    heard: set[NodeId] = field(default_factory=set)
+    """Validators whose share has arrived. Only the first share counts, so each validator can make
+    us verify at most one invalid share.
+    """
+    done: bool = False
+
+
+class Checkpoints:
+    """Signs and collects checkpoints for one replica. Inactive if the genesis document has no
+    checkpoint keys.
+    """
+
+    def __init__(self, ledger: Ledger, voter: VoteSigner, verify: VerifyVote) -> None:
+        self.signer: CheckpointSigner | None = None
+        """Must be set before the first event. If None, this node signs no shares but still collects
+        those of others.
+        """
+        self._ledger = ledger
+        self._voter = voter
+        self._verify = verify
+        self._time_ms = ledger.time_ms
+        self._rounds: dict[int, _Round] = {}
+        """The open rounds by height, ascending."""
+        self._early: dict[NodeId, Share] = {}
+        """Each validator's latest share for a height that is not final on this node yet."""
+        newest = ledger.store.get(schema.CHECKPOINT_NEWEST)
+        self._newest = -1 if newest is None else int.from_bytes(newest, "big")
+        said = ledger.store.get(schema.CHECKPOINT_SAID)
+        own = self._own = None if said is None else SHARE.decode(said)
+        """Our latest share, which is either durable or in the current step's write batch."""
+        if own is not None and self._is_of_our_ledger(own.statement):
+            height = own.statement.height
+            round_ = self._rounds[height] = _Round(own.statement, {voter.node: own}, {voter.node})
+            round_.done = ledger.store.get(schema.at_height(schema.CHECKPOINT, height)) is not None
+
+    # -- Events ------------------------------------------------------------------------------------
+
+    def became_final(self, layers: Sequence[Layer], step: Step) -> None:
+        """Start a checkpoint round if one is due. Call this with the newly final blocks, in
+        order.
+        """
+        if not self._ledger.genesis.checkpoint_keys:
+            return
+        parameters, epoch, due = self._ledger.genesis.parameters, self._ledger.members.epoch, None
+        for layer in layers:
+            header = layer.header
+            if is_due(parameters, header.height, header.time_ms, self._time_ms):
+                due = layer if header.epoch == epoch else None
+            self._time_ms = header.time_ms
+        if due is not None:
+            self._begin(due, step)
+
+    def heard(self, peer: NodeId, payload: bytes, step: Step) -> None:
+        """Process a validator's checkpoint share, which may be late, early or invalid. Raises
+        `Refused` if the payload cannot be decoded.
+        """
+        share = SHARE.decode(payload)
+        statement = share.statement
+        members = self._ledger.members
+        if statement.epoch != members.epoch or peer not in members.checkpoint_keys:
+            return
+        if statement.height > self._ledger.height:
+            self._early[peer] = share
+            return
+        round_ = self._rounds.get(statement.height)
+        if round_ is not None:
+            self._take(round_, peer, share, step)
+
+    def peer_up(self, peer: NodeId, step: Step) -> None:
+        """Send our latest share to a newly connected validator, which may have missed it. The share
+        is durable by the end of this step.
+        """
+        if self._own is not None and peer in self._ledger.members:
+            step.send_after_sync(Channel.CHECKPOINTS, SHARE.encode(self._own), peer)
+
+    # -- Rounds ------------------------------------------------------------------------------------
+
+    def _begin(self, layer: Layer, step: Step) -> None:
+        """Start a checkpoint round for a block that has just become final."""
+        ledger, height = self._ledger, layer.header.height
+        root = ledger.blocks.history.root(height + 1)
+        statement = Statement(layer.header.epoch, height, layer.link, root)
+        self._rounds[height] = round_ = _Round(statement)
+        while len(self._rounds) > ROUNDS_MAX:
+            del self._rounds[min(self._rounds)]
+        keys = ledger.members.checkpoint_keys
+        if self.signer is not None and keys.get(self._voter.node) == self.signer.public_key:
+            self._sign(round_, self.signer, step)
+        for peer in sorted(self._early):
+            if self._early[peer].statement.height <= height:
+                share = self._early.pop(peer)
+                if share.statement.height == height and peer in keys:
+                    self._take(round_, peer, share, step)
+
+    def _sign(self, round_: _Round, signer: CheckpointSigner, step: Step) -> None:
+        """Sign our share for a checkpoint once, and send it only after it is durable."""
+        statement, own, ledger = round_.statement, self._own, self._ledger
+        if own is not None and statement.height <= own.statement.height:
+            # A ledger that is being rebuilt from peers' blocks passes heights that we have already
+            # signed.
+            if statement.height == own.statement.height:
+                invariant(
+                    statement == own.statement,
+                    "attempted to sign two different checkpoint statements at one height",
+                    height=statement.height,
+                )
+                round_.shares[self._voter.node] = own
+                round_.heard.add(self._voter.node)
+            return
+        message = statement.message(ledger.chain, ledger.genesis.lane)
+        text = statement.head(ledger.genesis).text().encode()
+        share = Share(statement, signer.sign(message), self._voter.sign(text))
+        encoded = SHARE.encode(share)
+        self._own = share
+        step.pairs[schema.CHECKPOINT_SAID] = encoded
+        step.send_after_sync(Channel.CHECKPOINTS, encoded)
+        # A certified block stays final even if our disk loses it, so our own share may count before
+        # it is durable.
+        round_.shares[self._voter.node] = share
+        round_.heard.add(self._voter.node)
+        self._complete(round_, step)
+
+    def _take(self, round_: _Round, peer: NodeId, share: Share, step: Step) -> None:
+        if peer in round_.heard or round_.done:
+            return
+        round_.heard.add(peer)
+        if share.statement != round_.statement:
+            step.trace("checkpoint-differs", peer=peer, height=round_.statement.height)
+            return
+        key = self._ledger.members.vote_keys[peer]
+        text = share.statement.head(self._ledger.genesis).text().encode()
+        if not self._verify(key, text, share.note_signature):
+            step.trace("peer-garbage", peer=peer, reason="BAD_SIGNATURE")
+            return
+        round_.shares[peer] = share
+        self._complete(round_, step)
+
+    def _complete(self, round_: _Round, step: Step) -> None:
+        """Aggregate a quorum of shares into a checkpoint and store it.
+
+        Shares are verified individually only if the aggregate is invalid, in which case the senders
+        of invalid shares are reported.
+        """
+        ledger, members = self._ledger, self._ledger.members
+        if round_.done or len(round_.shares) < members.quorum:
+            return None
+        signature = bls.aggregate([share.signature for share in round_.shares.values()])
+        if signature is None:
+            return self._sort_out(round_, step)
+        bitmap = bitmap_of(members, set(round_.shares))
+        checkpoint = Checkpoint(round_.statement, bitmap, signature)
+        lane = ledger.genesis.lane
+        try:
+            check_checkpoint(checkpoint, ledger.chain, lane, members)
+        except Refused:
+            return self._sort_out(round_, step)
+        lines = tuple(
+            CertVote(member, round_.shares[member].note_signature)
+            for member in sorted(round_.shares)
+        )
+        round_.done = True
+        height = round_.statement.height
+        step.pairs[schema.at_height(schema.CHECKPOINT, height)] = KEPT.encode(
+            KeptCheckpoint(checkpoint, lines)
+        )
+        if height > self._newest:
+            self._newest = height
+            step.pairs[schema.CHECKPOINT_NEWEST] = height.to_bytes(8, "big")
+        step.trace("checkpoint", height=height, signers=len(lines))
+        return None
+
+    def _sort_out(self, round_: _Round, step: Step) -> None:
+        """Verify each share individually and discard the invalid ones."""
+        message = round_.statement.message(self._ledger.chain, self._ledger.genesis.lane)
+        keys = self._ledger.members.checkpoint_keys
+        for member in sorted(round_.shares):
+            if not bls.verify(keys[member], message, round_.shares[member].signature):
+                invariant(
+                    member != self._voter.node,
+                    "this node's own checkpoint share has an invalid signature",
+                )
+                del round_.shares[member]
+                step.trace("peer-garbage", peer=member, reason="BAD_SIGNATURE")
+
+    # -- Queries -----------------------------------------------------------------------------------
+
+    def _is_of_our_ledger(self, said: Statement) -> bool:
+        """Return whether shares for a statement that we signed earlier can still be used. Raises
+        `InvariantError` if the statement contradicts the ledger.
+        """
+        ledger = self._ledger
+        if not ledger.first <= said.height <= ledger.height or said.epoch != ledger.members.epoch:
+            return False
+        link = ledger.store.get(schema.at_height(schema.LINK, said.height))
+        root = ledger.blocks.history.root(said.height + 1)
+        invariant(
+            (link, root) == (said.link, said.history_root),
+            "this node signed a checkpoint that does not match its ledger",
+            height=said.height,
+        )
+        return True

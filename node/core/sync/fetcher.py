@@ -1,0 +1,47 @@
+"""Requests missing data from validators in turn: a proposal's transactions and ancestors, and final
+blocks.
+
+`node.core.proposals.validation` and `node.core.sync.catch_up` decide what is missing and verify the
+responses.
+"""
+
+from collections.abc import Callable
+
+from tallystick.network.wire.frames import Channel
+from tallystick.network.wire.ids import BodyId
+from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.messages import (
+    BODY_MESSAGE,
+    CATCH_UP_MESSAGE,
+    AskBlockData,
+    AskBodies,
+)
+from tallystick.node.core.peers import Peers
+from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.sync.catch_up import CatchUp
+
+
+def ask_for_missing(
+    judging: Judging,
+    catch_up: CatchUp,
+    is_on_its_way: Callable[[BodyId], bool],
+    now_ms: int,
+    peers: Peers,
+    step: Step,
+) -> None:
+    """Send the requests for missing data that are due.
+
+    Final blocks carry their own proof, so they may also be requested from validators of other
+    epochs.
+    """
+    wants = judging.wants(now_ms, peers.members, is_on_its_way)
+    if wants is not None:
+        peer, ids, links = wants
+        if ids:
+            step.send(Channel.BODIES, BODY_MESSAGE.encode(AskBodies(ids)), peer)
+        for link in links:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(AskBlockData(link)), peer)
+    if catch_up.wants:
+        asked = catch_up.ask(now_ms, peers.sources)
+        if asked is not None:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])

@@ -1,0 +1,99 @@
+"""Linearizable reads: holds readers until a quorum has confirmed that this node is up to date.
+
+Readers share read index rounds. A reader that arrives during a round waits for the next one,
+because only a round that started after its request is valid for it. An unanswered round is retried.
+A reader is released once the certified ledger reaches its round's read index. A result is valid
+only within its epoch, so the round is repeated after a validator set change.
+
+The engines in `consensus` compute the read index, and `node.runtime.event_loop` enforces the reader's
+timeout.
+"""
+
+from tallystick.network.wire.ids import Height
+
+ASK_AGAIN_MS = 200
+"""How long to wait for a round before starting another, in case a message was lost or the leader
+failed. Late responses still count.
+"""
+
+ROUND_BITS = 20
+"""Round numbers start at the startup time shifted left by this many bits, so that a restarted node
+never reuses one.
+"""
+
+
+class QuorumReads:
+    """The readers that are waiting for a quorum read on one replica."""
+
+    def __init__(self, now_ms: int) -> None:
+        self._began = self._round = now_ms << ROUND_BITS
+        """Round numbers up to this one belong to an earlier process."""
+        self._asked_ms: int | None = None
+        """When the latest round started, or None once it has been answered."""
+        self._epoch: int = 0
+        self._waiting: dict[int, int] = {}
+        """For each reader's token, the first round that is valid for it."""
+        self._known: tuple[int, Height] = (-1, Height(0))
+        """The latest answered round and its read index."""
+
+    def ask(self, token: int) -> None:
+        """Register a reader to wait for the next round."""
+        self._waiting[token] = self._round + 1
+
+    @property
+    def waits(self) -> bool:
+        """True if any reader is waiting."""
+        return bool(self._waiting)
+
+    def forget(self, token: int) -> None:
+        """Remove a reader that has stopped waiting."""
+        self._waiting.pop(token, None)
+
+    def round_due(self, now_ms: int, epoch: int) -> int | None:
+        """Return the number of the round that the engine should start now, or None."""
+        if epoch != self._epoch:
+            self._epoch, self._asked_ms = epoch, None
+            self._waiting = dict.fromkeys(self._waiting, self._round + 1)
+        if not self._wanting:
+            return None
+        if self._asked_ms is not None and now_ms < self._asked_ms + ASK_AGAIN_MS:
+            return None
+        self._round, self._asked_ms = self._round + 1, now_ms
+        return self._round
+
+    def known(self, round_: int, index: Height) -> None:
+        """Record the engine's read index for a round, which need not be the latest.
+
+        Rounds that this process did not start are ignored. They belong to an earlier process,
+        possibly from before a clock change, and say nothing about blocks finalized since.
+        """
+        if not self._began < round_ <= self._round:
+            return
+        if round_ > self._known[0]:
+            self._known = (round_, index)
+        if round_ >= self._round:
+            self._asked_ms = None
+
+    def readable(self, height: int) -> list[int]:
+        """Remove and return the readers that may proceed: their round is answered, and the ledger's
+        `height` has reached its read index.
+        """
+        round_, index = self._known
+        if height < index:
+            return []
+        served = [token for token, first in self._waiting.items() if first <= round_]
+        for token in served:
+            del self._waiting[token]
+        return served
+
+    @property
+    def deadline_ms(self) -> int | None:
+        """When the latest round must be retried, or None if no reader is waiting for it."""
+        return (
+            self._asked_ms + ASK_AGAIN_MS if self._wanting and self._asked_ms is not None else None
+        )
+
+    @property
+    def _wanting(self) -> bool:
+        """True if any reader is waiting for a round that has not been answered."""
+        return any(first > self._known[0] for first in self._waiting.values())

@@ -1,0 +1,111 @@
+"""Access to a node's data folder for maintenance commands: opens databases, and reads, writes and
+moves files by relative name.
+
+Every change is durable when the call returns. `atomic_swap` orders the changes for crash safety.
+"""
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.maintenance.store_factory import Keys, open_ledger, open_new
+from tallystick.node.storage.folder_lock import FolderLock
+from tallystick.node.storage.store_factory import NodeStore
+
+
+class DataFolder:
+    """File system implementation of `ports.Folder`. The folder is locked from construction until
+    `release`.
+    """
+
+    def __init__(self, path: Path, keys: Keys = ()) -> None:
+        """Lock the folder. `keys` decrypt its databases and are empty if they are unencrypted.
+        Raises `OperationalError` if the folder is in use.
+        """
+        self.path = path
+        self._keys = keys
+        self._held = FolderLock(path)
+
+    def release(self) -> None:
+        """Unlock the folder, so that another process can use it."""
+        self._held.release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    # Databases
+
+    def ledger(self) -> NodeStore:
+        """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
+        opened.
+        """
+        return open_ledger(self.path, self._keys, self._held)
+
+    def make(self, name: str) -> NodeStore:
+        """Open the database in the subfolder `name`, creating it if necessary."""
+        return open_new(self.path / name, self._keys)
+
+    # Files
+
+    def has(self, name: str) -> bool:
+        return (self.path / name).exists()
+
+    def names(self, name: str) -> list[str]:
+        """Return the sorted entry names of a subfolder."""
+        return sorted(each.name for each in (self.path / name).iterdir())
+
+    def read(self, name: str) -> str:
+        return (self.path / name).read_text()
+
+    def write(self, name: str, text: str) -> None:
+        """Write a text file atomically."""
+        write_file(self.path / name, text.encode())
+        sync_folder(self.path)
+
+    def move(self, name: str, to: str) -> None:
+        """Move a file or folder, creating the destination's parent folder if necessary."""
+        path = self.path / to
+        if not path.parent.exists():
+            path.parent.mkdir(mode=0o700)
+        (self.path / name).rename(path)
+        sync_folder(path.parent)
+        sync_folder(self.path)
+
+    def remove(self, name: str) -> None:
+        """Delete a file, or a folder recursively. A crash may leave a folder partly deleted."""
+        path = self.path / name
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+        sync_folder(path.parent)
+
+
+def write_file(path: Path, data: bytes) -> None:
+    """Write a file atomically and durably, reading it back before renaming it into place. Raises
+    `OperationalError` on failure.
+    """
+    draft = path.with_name(f"{path.name}.new")
+    try:
+        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        with os.fdopen(handle, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        if draft.read_bytes() != data:
+            raise OperationalError(
+                f"write verification failed: {draft} does not read back as it was written"
+            )
+        draft.rename(path)
+        sync_folder(path.parent)
+    except OSError as error:
+        with suppress(OSError):
+            draft.unlink()  # a retry may use another name, so this would waste space
+        raise OperationalError(f"cannot write {path}: {error.strerror}") from None

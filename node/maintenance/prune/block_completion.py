@@ -1,0 +1,265 @@
+"""Turns block outlines into full blocks, using transactions from a damaged ledger, an archive or
+validators.
+
+An outline's certified header contains the transaction root, so matching transactions can be
+accepted from any source. This module sets the order of the sources and records the height from
+which the ledger has full blocks. Outlines come from `fetching` and `unarchive`.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import NO_CHANGE
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import Height, NodeId
+from tallystick.network.wire.transactions.codec import body_id
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of, whole_from
+from tallystick.node.core.messages import AskBlocks, Blocks, CatchUpMessage, Outlines
+from tallystick.node.core.ports import Pairs, Store
+from tallystick.node.core.sync.block_outlines import is_whole, outline_of
+from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.prune.archive import ArchivedBlocks
+from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block, read_horizon
+from tallystick.node.maintenance.verify.findings import Progress, silent
+
+STEP_BLOCKS: Final = 64
+"""Blocks per request, working downwards. The range shrinks if no validator has all of it."""
+
+ASKED_TWICE: Final = 2
+"""Attempts per validator. One that was rate limiting should have capacity again by the second
+attempt.
+"""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+Find = Callable[[int], Iterable[BlockRecord]]
+"""Callback that returns a source's records for a height, unverified and possibly without
+transactions.
+"""
+
+
+class Own:
+    """The blocks that remain in a node's local ledger and archive, possibly damaged. Callers must
+    verify them against certificates.
+    """
+
+    def __init__(self, source: Store | None, archived: ArchivedBlocks | None) -> None:
+        self._source = source
+        self._archived = archived
+
+    @property
+    def reaches_genesis(self) -> bool:
+        """Whether the archive has every block from 1 to the start of the ledger, so that the chain
+        can be re-executed from genesis.
+        """
+        try:
+            horizon = None if self._source is None else read_horizon(self._source)
+        except Damaged:
+            return False
+        archived = self._archived
+        return (
+            horizon is not None and archived is not None and archived.reaches(horizon.header.height)
+        )
+
+    def find(self, height: int) -> Iterator[BlockRecord]:
+        """Yield the records for `height`, first from the ledger and then from the archive.
+        Implements `Find`.
+        """
+        if self._source is not None:
+            with suppress(Damaged):
+                yield read_block(self._source, height)
+        if self._archived is not None:
+            yield from self._archived.find(height)
+
+    def beginning(self, genesis_link: bytes) -> tuple[Horizon | None] | None:
+        """Return the ledger's pruning boundary as a 1-tuple, which is `(None,)` if it was never
+        pruned.
+
+        Falls back to the top of the archive if the ledger is unreadable, and returns None if both
+        are.
+        """
+        if self._source is not None:
+            with suppress(Damaged):
+                return (read_horizon(self._source),)
+        horizon = None if self._archived is None else self._archived.end(genesis_link)
+        return None if horizon is None else (horizon,)
+
+    def steps(self, epoch: int) -> list[EpochStep] | None:
+        """Return the validator set changes from genesis to `epoch`, or None if one is
+        unreadable.
+        """
+        try:
+            return [self._step(at + 1) for at in range(epoch)]
+        except Damaged:
+            return None
+
+    def _step(self, epoch: int) -> EpochStep:
+        try:
+            stored = (
+                None
+                if self._source is None
+                else self._source.get(schema.at_height(schema.EPOCH, epoch))
+            )
+            if stored is None:
+                raise Damaged(f"the validator set of epoch {epoch} is missing")
+            return EPOCH_STEP.decode(stored)
+        except (OperationalError, Refused) as error:
+            raise Damaged(str(error)) from None
+
+    def outlines(self, height: int) -> Outlines | None:
+        """Return outlines from `height` to the next block that has its own certificate, in the
+        format of a validator's response. Return None if a block is missing.
+        """
+        run: list[BlockRecord] = []
+        while len(run) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
+            record = next(iter(self.find(height + len(run))), None)
+            if record is None:
+                return None
+            run.append(record)
+            header, certificate = record.header, record.certificate
+            if certificate.height == header.height:
+                try:
+                    closes = record.result.next_epoch != NO_CHANGE
+                    opens = self._step(header.epoch + 1).members if closes else None
+                    blocks = tuple([outline_of(each) for each in run])
+                except (Damaged, Refused, ValueError):
+                    return None
+                return Outlines(height, header.height, blocks, certificate, opens)
+        return None
+
+
+def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[int]:
+    """Add transactions from `find` to blocks stored as outlines, and return the heights still
+    incomplete, highest first. The ledger records that it has full blocks above the highest of
+    these.
+    """
+    first, above = first_of(store), whole_from(store)
+    lacking: list[int] = []
+    pairs: Pairs = {}
+    size = 0
+    for height in reversed(range(first, above)):
+        record = read_block(store, height)
+        if is_whole(record):
+            continue
+        bodies = next(
+            (each.bodies for each in find(height) if _are_all_of(each.bodies, record)), None
+        )
+        if bodies is None:
+            lacking.append(height)
+            continue
+        key, value = _whole_row(record, bodies)
+        pairs[key] = value
+        size += len(value)
+        if size >= SEGMENT_BYTES:
+            store.write([pairs])
+            pairs, size = {}, 0
+            progress("whole blocks", above - height, above - first)
+    if store.get(schema.WHOLE_FROM) is not None:
+        pairs[schema.WHOLE_FROM] = (lacking[0] + 1).to_bytes(8, "big") if lacking else None
+    if pairs:
+        store.write([pairs])
+    return lacking
+
+
+def _are_all_of(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
+    """Return whether `bodies` are exactly the transactions of the certified block."""
+    if len(bodies) != len(outline.bodies) or not all(bodies):
+        return False
+    return root_of([body_id(raw) for raw in bodies]) == outline.header.tx_root
+
+
+def _whole_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, bytes]:
+    key = schema.at_height(schema.BLOCK, outline.header.height)
+    return key, _encode(replace(outline, bodies=bodies))
+
+
+class Members(Protocol):
+    """The subset of `fetching.Sources` that this module uses."""
+
+    async def members(self) -> list[NodeId]: ...
+
+    async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None: ...
+
+
+async def fill_from_members(
+    store: WritableStore, sources: Members, progress: Progress = silent
+) -> list[int]:
+    """Download the transactions for block outlines from validators, highest first, and return the
+    completed heights.
+
+    Stops at the first block that no validator has, because validators prune from the bottom.
+    """
+    first, above = first_of(store), whole_from(store)
+    came: list[int] = []
+    top, step = above - 1, STEP_BLOCKS
+    while top >= first:
+        if is_whole(read_block(store, top)):
+            top -= 1
+            continue
+        begin = max(first, top - step + 1)
+        if not (taken := await _fill_from_one(store, sources, begin, top)):
+            if begin == top:
+                break
+            step = max(1, (top - begin + 1) // 2)
+            continue
+        came += taken
+        if taken[-1] < top and not await _fill_up_to(store, sources, taken[-1] + 1, top, came):
+            break
+        top = begin - 1
+        progress("whole blocks", above - top, above - first)
+    fill(store, lambda _: ())
+    return sorted(came)
+
+
+async def _fill_up_to(
+    store: WritableStore, sources: Members, begin: int, top: int, came: list[int]
+) -> bool:
+    """Complete the blocks from `begin` to `top`, using as many requests as needed. Return False if
+    no validator has the remaining blocks.
+    """
+    while begin <= top:
+        taken = await _fill_from_one(store, sources, begin, top)
+        if not taken:
+            return False
+        came += taken
+        begin = taken[-1] + 1
+    return True
+
+
+async def _fill_from_one(store: WritableStore, sources: Members, begin: int, top: int) -> list[int]:
+    """Complete consecutive blocks from `begin` with one validator's response, and return their
+    heights. The list is empty if no validator has them.
+    """
+    members = await sources.members()
+    # Rotate through the validators, because each limits its bytes per second and ignores excess
+    # requests.
+    turn = begin % len(members) if members else 0
+    for peer in (members[turn:] + members[:turn]) * ASKED_TWICE:
+        answer = await sources.ask(peer, AskBlocks(Height(begin)))
+        if not isinstance(answer, Blocks):
+            continue
+        pairs: Pairs = {}
+        heights: list[int] = []
+        for height, block in enumerate(answer.blocks[: top - begin + 1], begin):
+            outline = read_block(store, height)
+            if not is_whole(outline):
+                if not _are_all_of(block.bodies, outline):
+                    break
+                key, value = _whole_row(outline, block.bodies)
+                pairs[key] = value
+            heights.append(height)
+        if heights:
+            if pairs:
+                store.write([pairs])
+            return heights
+    return []

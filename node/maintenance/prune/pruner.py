@@ -1,0 +1,309 @@
+"""Moves old blocks from the ledger into an archive.
+
+A block can be pruned when all of these conditions hold:
+
+- Its ids are no longer reserved (`contracts.deadlines`), so no decision can depend on it.
+- There is a checkpoint above it.
+- Its held payments were resolved long enough ago.
+
+The block is deleted together with its used-id rows, leaving the pruning boundary
+(`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all blocks
+that could contribute to it are pruned, and its root is kept.
+
+A block range is durable in the archive before any of it is deleted. Deletion proceeds in small
+atomic writes, so an interrupted run can simply be repeated. `online_pruner` does this on a running
+node, and `unarchive` reverses it.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from tallystick.contracts import reserved_since_ms
+from tallystick.contracts.replay_protection import TAKES_NO_ID
+from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
+from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
+from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.genesis import Genesis
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.pruning_boundary import (
+    HORIZON,
+    Horizon,
+    first_of,
+    horizon_of,
+    moved,
+    windows_from,
+)
+from tallystick.node.core.ports import Pairs, Store
+from tallystick.node.core.sync.block_outlines import body_ids_of
+from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.verify.checked_reads import Damaged, final_of, read_block
+from tallystick.node.maintenance.verify.findings import Progress, silent
+
+STEP_ROWS: Final = 1_024
+"""Rows deleted per write, rounded up to a whole block. Takes 1 to 2 ms on the writer thread."""
+
+WINDOW_STEPS: Final = 16
+"""Deletion writes prepared at a time for expiry window entries, covering about as many payments as
+one segment.
+"""
+
+_encode = msgspec.msgpack.Encoder().encode
+_outcome = OUTCOME.decode_own
+"""Decodes an outcome without the canonical encoding check, which was done when the block was
+certified.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """A range of blocks that can be pruned, about one segment in size."""
+
+    read_at: int
+    """Height of the last final block when the rows were read. The core rechecks rows that later
+    blocks changed (`Ledger.forget`).
+    """
+    first: int
+    last: int
+    rows: list[Row]
+    """Rows for the archive: the preceding pruning boundary, if any, and the stored blocks. Outlines
+    are included, so that blocks archived before a snapshot join can be restored below them.
+    """
+    steps: list[Pairs]
+    """Deletions to apply to the ledger afterwards, one step per write."""
+    span_ms: int
+    """Block time from the first to the last of these blocks."""
+    is_full: bool
+    """True if the range reached the size limit, so more blocks may be prunable."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pruned:
+    """The result of pruning blocks or restoring them from the archive."""
+
+    first: int
+    """Height of the first block that the ledger has now."""
+    blocks: int
+    """Number of blocks that were moved."""
+    files: int
+    lacking: tuple[str, ...] = ()
+    """After a restore, one message per gap and per damaged file."""
+
+
+def next_piece(
+    store: Store,
+    genesis: Genesis,
+    keep_ms: int = 0,
+    may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
+) -> Piece | None:
+    """Return the oldest range of blocks that can be pruned, or None.
+
+    Blocks younger than `keep_ms` are always kept. `may_be_retaken` reports whether ids used at a
+    given block time may have been reused since (`TakenIds.may_be_retaken`), in which case each id
+    is looked up.
+
+    Reads only immutable rows, so it is safe on any thread. Raises `OperationalError` if the ledger
+    is unreadable or its transactions do not match the certified ones.
+    """
+    final = _final(store)
+    until_ms = _until_ms(store, genesis, final, keep_ms)
+    # While blocks are being produced, a held payment is resolved within this time of being ordered.
+    ended_ms = until_ms + genesis.parameters.max_validity_ms + genesis.parameters.window_ms
+    newest = store.get(schema.CHECKPOINT_NEWEST)
+    height = final - 1 if newest is None else min(final - 1, int.from_bytes(newest, "big"))
+    horizon = horizon_of(store)
+    rows = [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
+    first = at = first_of(store)
+    leaving = _Leaving(store, horizon, may_be_retaken)
+    times_ms: list[int] = []
+    size = 0
+    while at <= height and size < SEGMENT_BYTES:
+        record = _block(store, at)
+        if record.header.time_ms >= until_ms:
+            break  # block times never decrease
+        if root_of(body_ids_of(record)) != record.header.tx_root:
+            raise OperationalError(
+                f"the transactions of block {at} are damaged, so it was not archived. Run "
+                "`tallystick ledger repair`"
+            )
+        outcomes = [_outcome(encoded) for encoded in record.outcomes]
+        if not _all_ended_before(store, outcomes, ended_ms):
+            break
+        value = _encode(record)
+        rows.append((schema.at_height(schema.BLOCK, at), value))
+        leaving.add(record, outcomes)
+        times_ms.append(record.header.time_ms)
+        size += len(value)
+        at += 1
+    if at == first:
+        return None
+    span_ms = times_ms[-1] - times_ms[0]
+    return Piece(final, first, at - 1, rows, leaving.end(), span_ms, size >= SEGMENT_BYTES)
+
+
+def next_windows(store: Store, genesis: Genesis) -> list[Pairs]:
+    """Return deletions for the entries of expiry windows whose blocks have all been pruned, one
+    step per write. Call again for any that remain.
+    """
+    horizon, window_ms = horizon_of(store), genesis.parameters.window_ms
+    if horizon is None:
+        return []
+    mark = present(
+        store.get(schema.RECORD + WINDOWS_KEY),
+        "the state record that tracks expiry windows is missing",
+    )
+    end_ms = min(horizon.header.time_ms, WINDOWS_MARK.decode(mark).oldest_ms)
+    start_ms, number = windows_from(store)
+    if not start_ms:
+        start_ms = window_start(genesis.created_ms, window_ms)
+    steps: list[Pairs] = []
+    while start_ms + window_ms <= end_ms and len(steps) < WINDOW_STEPS:
+        pairs: Pairs = {}
+        for _ in range(STEP_ROWS):
+            key = schema.consumed_row(start_ms, number)
+            if store.get(key) is not None:
+                pairs[key] = None
+                number += 1
+                continue
+            start_ms, number = start_ms + window_ms, 0
+            if start_ms + window_ms > end_ms:
+                break
+        pairs[schema.WINDOWS_FROM] = schema.row(start_ms, number)
+        steps.append(pairs)
+    return steps
+
+
+def prune(
+    store: WritableStore,
+    genesis: Genesis,
+    archive: Archive,
+    progress: Progress = silent,
+    keep_ms: int = 0,
+) -> Pruned:
+    """Move all prunable blocks to the archive and return the result. On `OperationalError`, the
+    progress made so far is kept.
+    """
+    begin, files = first_of(store), 0
+    while (piece := next_piece(store, genesis, keep_ms)) is not None:
+        archive.keep(piece.first, piece.last, piece.rows)
+        files += 1
+        for pairs in piece.steps:
+            store.write([pairs])
+        progress("archive", piece.last, 0)
+    while steps := next_windows(store, genesis):
+        for pairs in steps:
+            store.write([pairs])
+    first = first_of(store)
+    return Pruned(first, first - begin, files)
+
+
+class _Leaving:
+    """Groups the deletions for pruned blocks into steps. Each step ends at a block and advances the
+    pruning boundary to it.
+    """
+
+    def __init__(
+        self, store: Store, horizon: Horizon | None, may_be_retaken: Callable[[int], bool]
+    ) -> None:
+        self._store = store
+        self._may_be_retaken = may_be_retaken
+        self._horizon = horizon
+        self._steps: list[Pairs] = []
+        self._pairs: Pairs = {}
+        self._links = [] if horizon is not None else [_link(store, 0)]
+        self._last: BlockRecord | None = None
+
+    def add(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
+        """Add the next block, with its decoded outcomes."""
+        height = record.header.height
+        self._links.append(_link(self._store, height))
+        self._pairs.update(dict.fromkeys(self._rows_of(record, outcomes)))
+        self._last = record
+        if len(self._pairs) >= STEP_ROWS:
+            self._end_step()
+
+    def end(self) -> list[Pairs]:
+        if self._pairs:
+            self._end_step()
+        return self._steps
+
+    def _end_step(self) -> None:
+        last = present(self._last, "pruning step contains no block")
+        self._horizon = moved(self._horizon, last.header, last.result, self._links)
+        self._pairs[schema.HORIZON] = HORIZON.encode(self._horizon)
+        self._steps.append(self._pairs)
+        self._pairs, self._links = {}, []
+
+    def _rows_of(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> Iterator[bytes]:
+        """Yield the keys of all ledger rows that belong only to this block."""
+        height = record.header.height
+        for table in (schema.BLOCK, schema.LINK):
+            yield schema.at_height(table, height)
+        checkpoint = schema.at_height(schema.CHECKPOINT, height)
+        if self._store.get(checkpoint) is not None:
+            yield checkpoint  # a newer one covers the same blocks
+        ours = not self._may_be_retaken(record.header.time_ms)
+        for outcome in outcomes:
+            if outcome.cause != Cause.TRANSACTION:
+                yield schema.ENDED + outcome.digest
+                continue
+            if outcome.reason in TAKES_NO_ID:
+                yield schema.REJECTED + outcome.body_id
+                continue
+            key = schema.TAKEN + outcome.account + outcome.id
+            if ours or self._took(key, height):
+                yield key
+
+    def _took(self, key: bytes, height: int) -> bool:
+        """Return whether the used-id row still refers to this block and not to a later one that
+        reused the id.
+        """
+        stored = self._store.get(key)
+        return stored is not None and schema.place_in(stored, 32)[0] == height
+
+
+def _final(store: Store) -> int:
+    try:
+        return final_of(store.get(schema.FINAL))[0]
+    except Damaged as damaged:
+        raise OperationalError(f"the row of the last final block {damaged}") from None
+
+
+def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
+    """Return the block time at and after which all blocks must be kept."""
+    if not final:
+        return 0
+    time_ms = _block(store, final).header.time_ms
+    return min(reserved_since_ms(time_ms, genesis.parameters), time_ms - keep_ms)
+
+
+def _all_ended_before(store: Store, outcomes: Sequence[Outcome], time_ms: int) -> bool:
+    """Return whether every payment that these outcomes put on hold was resolved in a block before
+    `time_ms`.
+
+    The final receipt needs the payment's bytes and its used-id row, which are pruned with the block
+    that ordered it. After a long outage, that block can be old while the payment is still held.
+    """
+    ends = (store.get(schema.ENDED + each.digest) for each in outcomes if not each.final)
+    return all(end is not None and schema.place_in(end, 0)[2] < time_ms for end in ends)
+
+
+def _block(store: Store, height: int) -> BlockRecord:
+    try:
+        return read_block(store, height)
+    except Damaged as damaged:
+        raise OperationalError(
+            f"block {height} {damaged}: run `tallystick ledger verify` for details"
+        ) from None
+
+
+def _link(store: Store, height: int) -> bytes:
+    return present(
+        store.get(schema.at_height(schema.LINK, height)), "stored block has no block hash row"
+    )

@@ -1,0 +1,138 @@
+"""Rebuilds a ledger from certified blocks, taken from the damaged ledger where possible and
+otherwise from peers.
+
+The damaged disk is treated as one more untrusted peer, using the node's normal catch-up
+(`node.core.sync.catch_up`). A block is accepted if it chains back to genesis, a quorum
+certificate covers it, and executing it gives the certified result. The new ledger is written in
+synced batches, so a rebuild resumes after a crash.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from tallystick.network.proofs.quorum_certificates import Verify
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import Height
+from tallystick.network.wire.keys import verify_vote
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.messages import Blocks, FinalBlock
+from tallystick.node.core.ports import Store
+from tallystick.node.core.sync.block_outlines import is_whole
+from tallystick.node.core.sync.catch_up import RUN_BYTES_MAX, CatchUp
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.prune.block_completion import Own
+from tallystick.node.maintenance.verify.findings import Progress, silent
+
+ANSWERS_MAX = 12
+"""Failed requests for one height after which the repair gives up: three for each of four
+validators.
+"""
+
+AskPeers = Callable[[int], Awaitable[Blocks | None]]
+"""Callback that requests blocks from the next peer, starting at a height. Returns None on
+timeout.
+"""
+
+
+@dataclass(slots=True)
+class Rebuilding:
+    """Rebuilds a ledger into `target`. `source` is the damaged ledger, or None if it cannot be
+    opened.
+    """
+
+    genesis: Genesis
+    source: Store | None
+    target: WritableStore
+    ask_peers: AskPeers | None = None
+    verify: Verify = verify_vote
+    own: Own | None = None
+    """All local sources of blocks, or None to use only `source`."""
+    fetched: list[int] = field(default_factory=list)
+    """Heights of the blocks that came from peers."""
+
+    async def run(self, floor: int, progress: Progress = silent) -> Ledger:
+        """Rebuild the ledger to at least height `floor` and return it.
+
+        Raises `OperationalError` if a block is unavailable, and `InvariantError` if executing a
+        certified block gives a different result.
+        """
+        ledger = Ledger(self.genesis, self.target)
+        self._keep(ledger)
+        catch_up = CatchUp(ledger, self.verify)
+        check = BodyChecker(self.genesis).check
+        while ledger.height < floor:
+            first = ledger.height + 1
+            bodies = self._from_disk(catch_up, first)
+            if bodies is None:
+                bodies = await self._from_peers(catch_up, first)
+                catch_up.on_checked(tuple([check(raw) for raw in bodies]))
+                self.fetched.extend(range(first, ledger.height + 1))
+            else:
+                catch_up.on_checked(tuple([check(raw) for raw in bodies]))
+            self._keep(ledger)
+            progress("rebuild", ledger.height, floor)
+        return ledger
+
+    def _keep(self, ledger: Ledger) -> None:
+        pairs = ledger.rows.drain()
+        if pairs:
+            self.target.write([pairs])
+
+    def _from_disk(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...] | None:
+        own = self.own or Own(self.source, None)
+        return catch_up.on_blocks(run_on_disk(own, first))
+
+    async def _from_peers(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...]:
+        if self.ask_peers is not None:
+            for _ in range(ANSWERS_MAX):
+                answer = await self.ask_peers(first)
+                bodies = catch_up.on_blocks(answer) if answer is not None else None
+                if bodies is not None:
+                    return bodies
+        raise OperationalError(
+            f"block {first}, or a later block needed for its certificate, is damaged or "
+            "missing, and no peer supplied it. Progress has been saved; run the command again "
+            f"when you can reach a validator{self._below(first)}"
+        )
+
+    def _below(self, height: int) -> str:
+        """Return extra advice for the error message if this ledger never had the full block, and an
+        empty string otherwise.
+        """
+        try:
+            first = 1 if self.source is None else whole_from(self.source)
+        except OperationalError:
+            first = 1
+        if height >= first:
+            return ""
+        return (
+            f" that has full blocks from {height} on ({RejectReason.BELOW_SNAPSHOT.code}: this "
+            f"ledger has none below {first}). Alternatively, use --from-snapshot"
+        )
+
+
+def run_on_disk(own: Own, first: int) -> Blocks:
+    """Return the local blocks from `first` to the next block that has its own certificate, or no
+    blocks if any is unreadable or incomplete.
+
+    The range never extends further, so that each block keeps its original certificate.
+    """
+    blocks: list[FinalBlock] = []
+    size = 0
+    while len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
+        height = first + len(blocks)
+        record = next(filter(is_whole, own.find(height)), None)
+        if record is None:
+            break  # damaged or only an outline, so fetch it from a peer
+        size += 300 + sum(map(len, record.bodies)) + 3 * len(record.bodies)
+        if size > RUN_BYTES_MAX:
+            break
+        blocks.append(FinalBlock(record.header, record.result, record.bodies))
+        if record.certificate.height == height:
+            return Blocks(first, Height(height), tuple(blocks), record.certificate)
+    return Blocks(first, Height(0), (), None)

@@ -1,0 +1,134 @@
+"""Recovers a node's commitments from its damaged database: its votes (consensus state, double-sign
+guard record, and blocks stored before voting) and payments stored for other nodes.
+
+These rows must be copied unchanged, or the repair is refused. No other node has them, and a
+validator that has lost a vote could equivocate under its bank's id. Equivocation evidence is
+self-verifying and is copied where readable. The double-sign guard file is read elsewhere and never
+written.
+"""
+
+from dataclasses import dataclass
+
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import EngineName
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_data import BLOCK_DATA
+from tallystick.node.core.ports import Store
+from tallystick.node.maintenance.verify.checked_reads import Damaged, read
+from tallystick.node.maintenance.verify.row_checks import row_fault
+
+WAY_OUT = (
+    "A validator that may have lost a vote must not vote again under the same id, and no "
+    "other node can restore its votes. Activate the bank's spare id with new keys, a new "
+    "double-sign guard and an empty data folder, and let it catch up. Keep this folder as "
+    "evidence"
+)
+
+
+class Forgotten(OperationalError):
+    """Raised when a validator's record of its votes is damaged, so that its node id must not be
+    used again.
+    """
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"{what}. {WAY_OUT}.")
+
+
+@dataclass(frozen=True, slots=True)
+class Promises:
+    """The node's own commitments, as rows to copy into the repaired ledger."""
+
+    rows: dict[bytes, bytes]
+    lost_batches: tuple[str, ...] = ()
+    """One message per unreadable batch of stored payments. f other validators also store each
+    batch.
+    """
+
+
+def promises_of(
+    store: Store, engine: EngineName, height: int, guard_record: bytes | None
+) -> Promises:
+    """Return the node's commitments above `height`. `guard_record` comes from the double-sign guard
+    file, and is None if the key never signed.
+
+    Raises `Forgotten` if a row is damaged or the guard is ahead of the database.
+    """
+    rows: dict[bytes, bytes] = {}
+    for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):
+        try:
+            value = read(store, key)
+        except Damaged as damaged:
+            raise Forgotten(f"the database's {name} record is damaged: {damaged}") from None
+        if value is None:
+            continue
+        if (fault := row_fault(key, value, engine)) is not None:
+            raise Forgotten(f"the database's {name} record is damaged: it {fault}")
+        rows[key] = value
+    if _sequence(guard_record) > _sequence(rows.get(schema.GUARD)):
+        raise Forgotten("the double-sign guard is ahead of the database")
+    rows.update(_pending(store, engine, height))
+    batches, lost = _readable(store, schema.BATCH, "stored payments", engine)
+    evidence, _ = _readable(store, schema.EVIDENCE, "evidence", engine)
+    checkpoints, _ = _readable(store, schema.CHECKPOINT, "checkpoints", engine)
+    return Promises(rows | batches | evidence | checkpoints | _said(store, engine), lost)
+
+
+def _said(store: Store, engine: EngineName) -> dict[bytes, bytes]:
+    """Return the node's readable checkpoint rows. Losing one is safe, because checkpoints are
+    derived from the ledger and cannot conflict.
+    """
+    rows: dict[bytes, bytes] = {}
+    for key in (schema.CHECKPOINT_SAID, schema.CHECKPOINT_NEWEST):
+        try:
+            value = read(store, key)
+        except Damaged:
+            continue
+        if value is not None and row_fault(key, value, engine) is None:
+            rows[key] = value
+    return rows
+
+
+def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes]:
+    """Return the stored blocks above the last final block for which this node has voted."""
+    rows: dict[bytes, bytes] = {}
+    try:
+        for key, value in store.scan(schema.PENDING):
+            if (fault := row_fault(key, value, engine)) is not None:
+                raise Forgotten(
+                    f"block {key[1:].hex()}, which was stored before a vote, is damaged: it {fault}"
+                )
+            if BLOCK_DATA.decode(value).header.height > height:
+                rows[key] = value
+    except OperationalError as error:
+        if isinstance(error, Forgotten):
+            raise
+        raise Forgotten(f"cannot read the blocks that were stored before voting: {error}") from None
+    return rows
+
+
+def _readable(
+    store: Store, table: bytes, name: str, engine: EngineName
+) -> tuple[dict[bytes, bytes], tuple[str, ...]]:
+    """Return the readable rows of a table, and a message for each unreadable row."""
+    rows: dict[bytes, bytes] = {}
+    lost: list[str] = []
+    try:
+        for key, value in store.scan(table):
+            fault = row_fault(key, value, engine)
+            if fault is None:
+                rows[key] = value
+            else:
+                lost.append(f"a row of {name}, {key[1:].hex()}: {fault}")
+    except OperationalError as error:
+        lost.append(f"{name} cannot be read: {error}")
+    return rows, tuple(lost)
+
+
+def _sequence(record: bytes | None) -> int:
+    if record is None:
+        return 0
+    try:
+        return GUARD_RECORD.decode(record).sequence
+    except Refused as refused:
+        raise Forgotten(f"cannot decode the double-sign guard record: {refused.detail}") from None

@@ -1,0 +1,78 @@
+"""Opens a node's database for maintenance, in a folder that the caller has already locked.
+
+Databases created next to an encrypted ledger are also encrypted. A replacement ledger uses the
+node's key and a new keyring, and a temporary database uses a key that is never stored.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.folder_lock import FolderLock
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption, KeyInMemory
+from tallystick.node.storage.keyring import FILES, Keyring, is_sealed
+from tallystick.node.storage.leveldb import LevelStore
+from tallystick.node.storage.store_factory import NodeStore, sealed_store
+
+MOVED: Final = (*FILES, "ledger")
+"""The entries that make up a database, in the order in which they are moved into place, with the
+rows last.
+"""
+
+Keys = Sequence[KeyEncryption]
+
+
+def open_ledger(folder: Path, keys: Keys, held: FolderLock) -> NodeStore:
+    """Open the existing database in `folder`. Raises `OperationalError` if it is missing or cannot
+    be opened with `keys`.
+    """
+    if is_sealed(folder) and not keys:
+        raise OperationalError(
+            f"the data in {folder} is encrypted: use --config to specify the node "
+            "configuration whose [storage] section has the key"
+        )
+    if keys and not is_sealed(folder):
+        raise OperationalError(
+            f"a key is set in [storage], but the data in {folder} is not encrypted or its "
+            "keyring is missing"
+        )
+    below = LevelStore(folder, create=False, held=held)
+    if not keys:
+        return below
+    return _sealed(below, lambda: Keyring.open(folder, keys))
+
+
+def open_new(folder: Path, keys: Keys) -> NodeStore:
+    """Open or create the database in `folder`. A new database is encrypted with the first of
+    `keys`, if any.
+    """
+    below = LevelStore(folder)
+    if not keys:
+        return below
+    return _sealed(
+        below,
+        lambda: (
+            Keyring.open(folder, keys) if is_sealed(folder) else Keyring.create(folder, keys[0])
+        ),
+    )
+
+
+def scratch_in(folder: Path) -> NodeStore:
+    """Create an empty temporary database, encrypted with a key that is lost when the process
+    exits.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return open_new(folder, [KeyInMemory(os.urandom(KEY_BYTES), "this process")])
+
+
+def _sealed(below: LevelStore, ring: Callable[[], Keyring]) -> SealedStore:
+    try:
+        return sealed_store(below, ring())
+    except BaseException:
+        with suppress(OperationalError):
+            below.close()
+        raise

@@ -1,0 +1,170 @@
+"""Verification depth 4: re-executes every certified block from genesis into a temporary ledger.
+
+Execution must reproduce the certified block hash at every height and, at the end, every stored row.
+A different result for an intact, certified block is a divergence and not disk damage. `chain_checks`
+verifies the certificates.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from tallystick.network.proofs.receipts import OUTCOME
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.ports import Store
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+from tallystick.node.maintenance.verify.findings import Depth, Findings, Progress
+
+BLOCKS_PER_WRITE = 64
+"""Blocks executed between writes to the temporary ledger, which keeps a few thousand rows in
+memory.
+"""
+
+DERIVED = (
+    schema.ACCOUNT,
+    schema.RECORD,
+    schema.TAKEN,
+    schema.REJECTED,
+    schema.ENDED,
+    schema.CONSUMED,
+    schema.LINK,
+    schema.EPOCH,
+)
+"""Tables that re-execution reproduces byte for byte."""
+
+
+@dataclass(slots=True)
+class Replay:
+    """Re-executes the blocks of `source` into `scratch`, an empty database."""
+
+    source: Store
+    genesis: Genesis
+    scratch: WritableStore
+    findings: Findings
+
+    def run(self, height: int, progress: Progress) -> Ledger:
+        """Execute up to `height`, or to the first block that cannot be executed, and return the resulting ledger."""
+        ledger = Ledger(self.genesis, self.scratch)
+        check = BodyChecker(self.genesis).check
+        for at in range(1, height + 1):
+            try:
+                record = read_block(self.source, at)
+            except Damaged:
+                self._fault(at, "execution cannot continue past this block", diverged=False)
+                break
+            bodies = [check(raw) for raw in record.bodies]
+            layer = self._executed(ledger, record, bodies)
+            if layer is None:
+                break
+            ledger.apply(layer.link, record.certificate)
+            if at % BLOCKS_PER_WRITE == 0:
+                self.scratch.write([ledger.rows.drain()])
+                progress("execute", at, height)
+        self.scratch.write([ledger.rows.drain()])
+        progress("execute", ledger.height, height)
+        return ledger
+
+    def _executed(
+        self, ledger: Ledger, record: BlockRecord, bodies: Sequence[object]
+    ) -> Layer | None:
+        header = record.header
+        good: list[CheckedBody] = []
+        for index, body in enumerate(bodies):
+            if not isinstance(body, CheckedBody):
+                self._fault(header.height, f"transaction {index} is not valid", diverged=True)
+                return None
+            good.append(body)
+        if header.parent_link != ledger.link:
+            self._fault(header.height, "does not extend the previous block", diverged=False)
+            return None
+        if record.certificate.epoch != ledger.members.epoch:
+            self._fault(header.height, "its certificate is for another epoch", diverged=False)
+            return None
+        try:
+            fault = ledger.block_fault(ledger.link, header.time_ms, good)
+            if fault is not None:
+                self._fault(header.height, f"is not a valid block: {fault.code}", diverged=True)
+                return None
+            layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
+        except (InvariantError, Refused) as error:
+            self._fault(header.height, f"failed to execute: {error}", diverged=True)
+            return None
+        if layer.header == header and layer.result == record.result:
+            return layer
+        self._fault(header.height, difference(layer, record), diverged=layer.header == header)
+        return None
+
+    def _fault(self, height: int, what: str, diverged: bool) -> None:
+        key = schema.at_height(schema.BLOCK, height)
+        self.findings.add(Depth.EXECUTE, key, what, height, diverged=diverged)
+
+
+def difference(layer: Layer, record: BlockRecord) -> str:
+    """Describe, as precisely as possible, how the re-executed block differs from the stored one."""
+    ours = layer.header
+    for name in ("version", "chain", "lane", "epoch", "height", "history_root", "tx_root"):
+        if getattr(ours, name) != getattr(record.header, name):
+            return f"its header's {name} does not match its contents"
+    for index, (mine, stored) in enumerate(
+        zip(layer.changes.outcomes, record.outcomes, strict=False)
+    ):
+        if mine != stored:
+            outcome = OUTCOME.decode(mine)
+            return f"re-execution differs from transaction {index} on ({outcome.digest.hex()})"
+    if layer.result.state_root != record.result.state_root:
+        return (
+            f"re-execution gives the state root {layer.result.state_root.hex()}, but the "
+            f"certified one is {record.result.state_root.hex()}"
+        )
+    return "re-execution gives a different result"
+
+
+def compare_rows(stored: Store, made: Store, findings: Findings) -> None:
+    """Report every derived row that is missing, unexpected or different from the result of
+    re-execution.
+    """
+    for table in DERIVED:
+        for key, was, is_ in differing(stored, made, table):
+            if was is None:
+                what = "is missing"
+            elif is_ is None:
+                what = "is stored, but re-execution produces no such row"
+            else:
+                what = "differs from the row that re-execution produces"
+            findings.add(Depth.EXECUTE, key, what)
+
+
+def differing(
+    one: Store, other: Store, table: bytes
+) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
+    """Yield (key, value in `one`, value in `other`) for every differing row, in arbitrary order.
+    Unreadable rows are skipped, because depth 1 reports them.
+    """
+    for key, value in _whole(one, table):
+        if (beside := _value(other, key)) != value:
+            yield key, value, beside
+    for key, value in _whole(other, table):
+        if _value(one, key) is None:
+            yield key, None, value
+
+
+def _value(store: Store, key: bytes) -> bytes | None:
+    try:
+        return store.get(key)
+    except OperationalError:
+        return None
+
+
+def _whole(store: Store, table: bytes) -> Iterator[tuple[bytes, bytes]]:
+    try:
+        yield from store.scan(table)
+    except OperationalError:
+        return

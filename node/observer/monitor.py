@@ -1,0 +1,105 @@
+"""Reports an observer's lag, and any divergence found while re-executing blocks.
+
+`node.core.observer_replica` does the re-execution. On a divergence, the observer stops following, keeps its
+diagnostic bundle, and continues to serve the last ledger state that it agreed with until an
+operator stops it. A disk failure exits the process, as it does on a validator.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+import structlog
+
+from tallystick.common.background_tasks import in_background
+
+LOOK_SECONDS = 1.0
+"""Interval between lag checks. An idle network produces one block per second."""
+
+_log = structlog.get_logger("observer")
+
+
+class FollowingStatus(Protocol):
+    """The fields of the follower's status that the observer reads."""
+
+    @property
+    def height(self) -> int: ...
+    @property
+    def block_time_ms(self) -> int: ...
+    @property
+    def blocks_executed(self) -> int: ...
+    @property
+    def halted(self) -> str | None:
+        """A description of how local execution diverged from the certified blocks, or None."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    """The observer's lag, progress and divergence status. Implements `node.api.ports.AuditView`."""
+
+    lag_ms: int
+    blocks_executed: int
+    divergence: str | None
+
+
+class Observer:
+    """Monitors the follower and reports its lag and divergence to the API and the log."""
+
+    def __init__(
+        self, status: Callable[[], FollowingStatus], clock: Callable[[], int], lag_alarm_ms: int
+    ) -> None:
+        """Create the monitor. `status` must come directly from the follower, so that `halted` is
+        set only by a divergence.
+        """
+        self._status = status
+        self._clock = clock
+        self._lag_alarm_ms = lag_alarm_ms
+        self._lagging = False
+        self._looking: asyncio.Task[None] | None = None
+
+    def findings(self) -> Findings:
+        """Return the current lag, number of executed blocks and divergence, if any."""
+        status = self._status()
+        lag_ms = max(0, self._clock() - status.block_time_ms)
+        return Findings(lag_ms, status.blocks_executed, status.halted)
+
+    async def start(self) -> None:
+        """Start monitoring the lag."""
+        self._looking = in_background(self._look_for_ever(), "observer-lag")
+
+    async def stop(self) -> None:
+        if self._looking is not None:
+            self._looking.cancel()
+            await asyncio.gather(self._looking, return_exceptions=True)
+
+    async def _look_for_ever(self) -> None:
+        while True:
+            self.look()
+            await asyncio.sleep(LOOK_SECONDS)
+
+    def look(self) -> None:
+        """Check the lag, and log once when it exceeds the threshold and once when it recovers."""
+        found = self.findings()
+        lagging = found.lag_ms > self._lag_alarm_ms
+        if lagging != self._lagging:
+            self._lagging = lagging
+            say = _log.warning if lagging else _log.info
+            say(
+                "lagging" if lagging else "level again",
+                lag_ms=found.lag_ms,
+                height=self._status().height,
+            )
+
+    async def wait_beyond_repair(self, wait_halted: Callable[[], Awaitable[str]]) -> str:
+        """Wait for a halt that must end the process, and return its reason. A divergence is logged
+        instead, and this call then never returns.
+        """
+        sentence = await wait_halted()
+        divergence = self.findings().divergence
+        if divergence is None:
+            return sentence
+        _log.critical("divergence", sentence=divergence)
+        await asyncio.Event().wait()
+        return sentence

@@ -1,0 +1,68 @@
+"""Reloads a running node's configuration on SIGHUP (systemd: `ExecReload=/bin/kill -HUP $MAINPID`).
+
+Files are read on a worker thread and the new settings are applied on the event loop. An invalid
+configuration is logged and changes nothing. `node.composition` decides which settings can change at
+runtime.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+import structlog
+
+from tallystick.common.background_tasks import in_background
+from tallystick.network.wire.errors import OperationalError
+
+_log = structlog.get_logger("configuration")
+
+
+class Rereading:
+    """Background service that handles configuration reload requests while the node runs."""
+
+    def __init__(self, prepare: Callable[[], Callable[[], dict[str, object]]]) -> None:
+        """Create the service.
+
+        `prepare` reads and validates the configuration on a worker thread. It returns a function
+        that applies the configuration on the event loop and returns the changes. Both raise
+        `OperationalError` on failure.
+        """
+        self._prepare = prepare
+        self._asked = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self.is_usable = True
+        """False if the last reload failed."""
+
+    def ask(self) -> None:
+        """Request a configuration reload. This is the SIGHUP handler."""
+        self._asked.set()
+
+    async def start(self) -> None:
+        self._task = in_background(self._serve(), "configuration")
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _serve(self) -> None:
+        while True:
+            await self._asked.wait()
+            self._asked.clear()
+            await self.reread()
+
+    async def reread(self) -> None:
+        """Reload and apply the configuration now. Never raises; on error the node keeps its current
+        settings.
+        """
+        try:
+            take_over = await asyncio.to_thread(self._prepare)
+            changed = take_over()
+        except OperationalError as error:
+            self.is_usable = False
+            _log.error("configuration not taken over", why=str(error))
+        except Exception:  # noqa: BLE001  # a wish of the operator's must not end the node
+            self.is_usable = False
+            _log.exception("configuration not taken over")
+        else:
+            self.is_usable = True
+            _log.warning("configuration read again", **changed)

@@ -1,0 +1,152 @@
+"""Writes a diagnostic bundle when a node halts: one JSON file with its status, recent trace events
+and the error, without secrets.
+
+A full disk is one cause of halts, so space for a short bundle is reserved in advance in a file that
+is later overwritten.
+"""
+
+import json
+import os
+import threading
+import traceback
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import InvariantError
+from tallystick.node.core.effects import TraceEvent
+from tallystick.server.process.log_redaction import plain
+
+TRACE_EVENTS_MAX = 512
+"""Trace events kept for the bundle: enough for two view changes among four nodes."""
+WRITE_SECONDS_MAX: Final = 5.0
+"""Timeout for writing the bundle, which is a few hundred kB."""
+RESERVE: Final = "reserve"
+"""Name of the file that reserves the space."""
+RESERVE_BYTES: Final = 64 * 1024
+"""Reserved space, enough for the error, the status and about 100 trace events."""
+
+
+def reserve_room(folder: Path) -> None:
+    """Reserve space in `folder`, so that a short bundle can be written there even when the disk is full. Raises
+    `OSError` if that much space is not free."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path = folder / RESERVE
+    if path.exists() and path.stat().st_size == RESERVE_BYTES:
+        return
+    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        os.posix_fallocate(handle, 0, RESERVE_BYTES)
+    except OSError:
+        path.unlink()
+        raise
+    finally:
+        os.close(handle)
+
+
+def write_in_time(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX) -> Path:
+    """Run `write` on a separate thread and return its result or re-raise its exception. Raises
+    `OSError` after `seconds`, so that a hung disk cannot keep a halted node from exiting.
+    """
+    done: SimpleQueue[Path | Exception] = SimpleQueue()
+
+    def run() -> None:
+        try:
+            done.put(write())
+        except Exception as error:  # noqa: BLE001  # raised below, where somebody waits
+            done.put(error)
+
+    threading.Thread(target=run, name="diagnosis", daemon=True).start()
+    try:
+        found = done.get(timeout=seconds)
+    except Empty:
+        raise OSError("the disk is not responding") from None
+    if isinstance(found, Exception):
+        raise found
+    return found
+
+
+def write_diagnosis(
+    folder: Path,
+    now_ms: int,
+    sentence: str,
+    error: BaseException | None,
+    status: object,
+    trace: Iterable[tuple[int, TraceEvent]],
+) -> Path:
+    """Write the diagnostic bundle `halt-<now_ms>.json` to `folder` (mode 0600) and return its path.
+
+    If the disk is full, the reserved space is used and the trace is shortened to fit. If that also
+    fails, raises `OSError` and leaves no file.
+    """
+    bundle: dict[str, object] = {
+        "format": "tallystick-diagnosis-1",
+        "halted_at_ms": now_ms,
+        "sentence": sentence,
+        "error": None if error is None else _described(error),
+        "status": plain(status),
+        "trace": [
+            {"at_ms": at_ms, "event": event.name, "facts": plain(event.facts)}
+            for at_ms, event in trace
+        ],
+        "process": {"pid": os.getpid()},
+    }
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path = folder / f"halt-{now_ms}.json"
+    try:
+        _write(path, _encoded(bundle), os.O_CREAT)
+    except OSError:
+        path.unlink(missing_ok=True)
+        reserve = folder / RESERVE
+        if not reserve.exists():
+            raise
+        _write(reserve, _shortened(bundle), 0)
+        reserve.rename(path)
+    sync_folder(folder)
+    return path
+
+
+def _write(path: Path, data: bytes, flags: int) -> None:
+    """Overwrite a file in place and sync it. Reusing its allocated blocks works even on a full
+    disk.
+    """
+    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600)
+    with os.fdopen(handle, "wb") as file:
+        file.write(data)
+        file.truncate()
+        file.flush()
+        os.fsync(handle)
+
+
+def _encoded(bundle: dict[str, object]) -> bytes:
+    return json.dumps(bundle, indent=1, ensure_ascii=False).encode("utf-8", "replace")
+
+
+def _shortened(bundle: dict[str, object]) -> bytes:
+    """Encode the bundle, dropping the oldest trace events until it fits in `RESERVE_BYTES`."""
+    trace = bundle["trace"]
+    steps: list[object] = trace if isinstance(trace, list) else []
+    while len(data := _encoded({**bundle, "trace": steps})) > RESERVE_BYTES and steps:
+        steps = steps[len(steps) // 2 + 1 :]
+    if len(data) > RESERVE_BYTES:
+        data = _encoded({**bundle, "trace": [], "status": None, "error": None})
+    return data
+
+
+def _described(error: BaseException) -> dict[str, object]:
+    """Return the type, message, details and stack trace of an error and its causes. Local variables
+    are never included.
+    """
+    own = isinstance(error, InvariantError)
+    described: dict[str, object] = {
+        "type": type(error).__name__,
+        "sentence": error.sentence if isinstance(error, InvariantError) else plain(str(error)),
+        "facts": plain(error.facts) if isinstance(error, InvariantError) else {},
+        "ours": own,
+        "places": [line.rstrip() for line in traceback.format_tb(error.__traceback__)],
+    }
+    if error.__cause__ is not None:
+        described["cause"] = _described(error.__cause__)
+    return described

@@ -1,0 +1,479 @@
+"""The event loop around `Replica.handle`: handle an event, persist its batch, then send the
+messages that were waiting for the write.
+
+A message that commits the node is never sent before the state it depends on is durable. A step's
+`after_persist` messages wait for its own batch or, if it has none, for all earlier batches. Any
+failure in a step (a broken invariant, a disk error or an unexpected exception) halts the node: it
+disables the signer, writes the diagnostic bundle and exits.
+
+`node.core` decides what to send, `network.transport` owns the sockets, and `disk_writer` and
+`verifiers` own the threads.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from itertools import count
+from pathlib import Path
+from typing import Any, ClassVar, Generic, Protocol, TypeVar, assert_never
+
+import structlog
+
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused, invariant
+from tallystick.network.wire.ids import NodeId, ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.effects import (
+    Answer,
+    CheckBodies,
+    DiskBatch,
+    Effects,
+    Halt,
+    Hearsay,
+    Outgoing,
+    Promise,
+    Readable,
+    Reply,
+    TraceEvent,
+)
+from tallystick.node.core.events import (
+    BodiesChecked,
+    ClientGone,
+    ClockSet,
+    Event,
+    Forget,
+    PeerDown,
+    PeerFrame,
+    PeerUp,
+    Persisted,
+    Submit,
+    Tick,
+    Wait,
+)
+from tallystick.node.core.ports import Pairs
+from tallystick.node.runtime.block_waiters import Arrivals
+from tallystick.node.runtime.clock import Clock
+from tallystick.node.runtime.crash_report import TRACE_EVENTS_MAX, write_diagnosis, write_in_time
+from tallystick.node.runtime.disk_writer import BatchWriter, Written
+from tallystick.node.runtime.leadership import Leadership
+from tallystick.node.runtime.signature_workers import SLICE, Verifiers
+from tallystick.node.runtime.telemetry import Telemetry
+from tallystick.node.runtime.timer import WakeUp
+
+SUBMISSIONS_MAX = 8_192
+"""Maximum concurrent submissions awaiting a response. Each holds a future and a client
+connection.
+"""
+
+LAST_WORD_SECONDS = 2.0
+"""Extra time that a timed-out submission waits for the core to report its progress, enough for a
+few synced writes.
+"""
+
+_log = structlog.get_logger("driver")
+
+
+class Status(Protocol):
+    """The fields of a `NodeStatus` that the driver itself reads."""
+
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+    @property
+    def halted(self) -> str | None: ...
+
+    @property
+    def clock_ahead_ms(self) -> int: ...
+
+
+ReaderT_co = TypeVar("ReaderT_co", covariant=True)
+StatusT_co = TypeVar("StatusT_co", bound=Status, covariant=True)
+
+
+class ReplicaPort(Protocol[ReaderT_co, StatusT_co]):
+    """The interface of `Replica`, the I/O-free node logic, that the driver uses."""
+
+    @property
+    def reader(self) -> ReaderT_co: ...
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the core can currently accept new transactions."""
+        ...
+
+    @property
+    def leads(self) -> bool:
+        """True while this validator is the leader, and False once it follows another."""
+        ...
+
+    def handle(self, event: Event, now_ms: int, /) -> Effects: ...
+
+    def status(self) -> StatusT_co: ...
+
+
+class Network(Protocol):
+    """The interface for sending to peer nodes."""
+
+    def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
+        """Queue a frame for peer `to`, or for all other validators if `to` is None. A frame with
+        `promise` set is never dropped silently.
+        """
+        ...
+
+    def blame(self, peer: NodeId) -> None:
+        """Penalize a peer for sending a message that no honest node would send."""
+        ...
+
+
+class Sealable(Protocol):
+    """A signer that can be permanently disabled by calling `seal`."""
+
+    def seal(self) -> None: ...
+
+
+@dataclass(slots=True)
+class _Pending:
+    """A batch that is being written, and the messages to send once it is durable."""
+
+    token: int
+    held: list[Outgoing] = field(default_factory=list)
+
+
+class Driver(Generic[ReaderT_co, StatusT_co]):
+    """Connects a replica to the disk, network and clock, and executes its effects. Call all methods
+    on the event loop thread.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaPort[ReaderT_co, StatusT_co],
+        *,
+        clock: Clock,
+        writer: BatchWriter,
+        network: Network,
+        verifiers: Verifiers,
+        telemetry: Telemetry,
+        diagnosis_folder: Path,
+        signer: Sealable | None = None,
+    ) -> None:
+        """Create the driver. `signer` is None for a node that does not sign."""
+        self._replica = replica
+        self._clock = clock
+        self._ahead_ms = 0
+        """The value of `clock.ahead_ms` last reported to the replica."""
+        self._writer = writer
+        self._network = network
+        self._verifiers = verifiers
+        self._telemetry = telemetry
+        self._diagnosis_folder = diagnosis_folder
+        self._signer = signer
+        self._pending: deque[_Pending] = deque()
+        self._submissions: dict[int, asyncio.Future[tuple[Answer, ...]]] = {}
+        self._tokens = count(1)
+        self.leadership = Leadership(
+            self._step, lambda: replica.leads, self._tokens, self._why_not_running
+        )
+        self.arrivals = Arrivals()
+        self.log_anew()
+        self._checks: asyncio.Queue[CheckBodies] = asyncio.Queue()
+        self._checkers: list[asyncio.Task[None]] = []
+        self._trace: deque[tuple[int, TraceEvent]] = deque(maxlen=TRACE_EVENTS_MAX)
+        self._wake_up = WakeUp(clock.steady_ms, lambda: self._step(Tick()))
+        telemetry.watch(
+            "clock_ahead_seconds",
+            "Local clock minus ledger time, in seconds.",
+            lambda: replica.status().clock_ahead_ms / 1_000,
+        )
+        self._running = False
+        self._halted: str | None = None
+        self._halt_signal = asyncio.Event()
+
+    # Public interface
+
+    async def start(self) -> None:
+        """Start the disk writer and signature checks, and send the first `Tick`. The replica
+        schedules the later ticks.
+        """
+        self._running = True
+        self._writer.start(self._on_written, self._fail)
+        for number in range(self._verifiers.parallel):
+            self._checkers.append(asyncio.create_task(self._check(), name=f"checks-{number}"))
+        self._step(Tick())
+
+    async def stop(self) -> None:
+        """Stop handling events, flush queued batches, and notify waiting clients that their outcome
+        is unknown.
+        """
+        self._running = False
+        self._wake_up.cancel()
+        for task in self._checkers:
+            task.cancel()
+        await asyncio.gather(*self._checkers, return_exceptions=True)
+        self._abandon("the node is stopping")
+        await self._writer.stop()
+
+    def on_peer_up(self, peer: NodeId) -> None:
+        self._step(PeerUp(peer))
+
+    def on_peer_down(self, peer: NodeId) -> None:
+        self._step(PeerDown(peer))
+
+    def on_frame(self, peer: NodeId, frame: bytes) -> None:
+        """Pass a peer's frame directly to the core, without a task or queue."""
+        self._step(PeerFrame(peer, frame))
+
+    async def submit(
+        self,
+        bodies: Sequence[bytes],
+        wait: Wait,
+        participant: ParticipantId | None = None,
+        timeout_s: float = 10.0,
+    ) -> tuple[Answer, ...]:
+        """Submit transactions and return one result for each, once they reach the stage given by
+        `wait` or `timeout_s` expires.
+
+        On timeout, the results show the stage reached so far. Raises `Refused` with NOT_READY or
+        OVERLOADED if nothing was accepted. Raises `OperationalError` if the outcome is unknown, in
+        which case the caller should query by (account, id). Cancelling the call does not cancel the
+        transactions.
+        """
+        if not self._running:
+            raise Refused(RejectReason.NOT_READY, self._halted or "")
+        if len(self._submissions) >= SUBMISSIONS_MAX:
+            raise Refused(RejectReason.OVERLOADED, submissions_max=SUBMISSIONS_MAX)
+        token = next(self._tokens)
+        future = asyncio.get_running_loop().create_future()
+        self._submissions[token] = future
+        try:
+            self._step(Submit(token, tuple(bodies), wait, participant))
+            return await self._answered(token, future, timeout_s)
+        except asyncio.CancelledError:
+            self._step(ClientGone(token))
+            raise
+        finally:
+            del self._submissions[token]
+
+    def forget(self, pairs: Pairs, read_at: int) -> None:
+        """Ask the core to replace old rows with their pruned versions. See `events.Forget`."""
+        self._step(Forget(pairs, read_at))
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the core can currently accept new transactions."""
+        return self._replica.has_room
+
+    @property
+    def reader(self) -> ReaderT_co:
+        """Read-only access to the certified ledger."""
+        return self._replica.reader
+
+    @property
+    def halted(self) -> str | None:
+        """The reason why the node halted, or None if it has not."""
+        return self._halted
+
+    def status(self) -> StatusT_co:
+        """Return the replica's status, with `halted` also set for failures outside the replica."""
+        status = self._replica.status()
+        if self._halted is not None and status.halted is None:
+            return replace(status, halted=self._halted)
+        return status
+
+    def log_anew(self) -> None:
+        """Rebind the trace logger after a change of log level. The logger is cached because a lazy
+        logger would be rebuilt for every trace event.
+        """
+        self._story = _log.bind()
+
+    def _why_not_running(self) -> str | None:
+        return None if self._running else self._halted or "the node is not running"
+
+    async def wait_halted(self) -> str:
+        """Wait until the node has halted, and return the reason."""
+        await self._halt_signal.wait()
+        return self._halted or ""
+
+    @property
+    def checks_waiting(self) -> int:
+        """Number of queued signature check requests. The core's limit on admitted transactions also
+        limits this queue.
+        """
+        return self._checks.qsize()
+
+    @property
+    def batches_pending(self) -> int:
+        """Number of batches that are not yet durable."""
+        return len(self._pending)
+
+    # Event handling
+
+    def _step(self, event: Event) -> None:
+        if not self._running:
+            return None
+        now_ms, ahead_ms = self._clock.steady_ms(), self._clock.ahead_ms
+        if ahead_ms != self._ahead_ms:
+            self._ahead_ms = ahead_ms
+            self._step(ClockSet(ahead_ms))
+            return self._step(event)
+        try:
+            self._apply(self._replica.handle(event, now_ms), now_ms)
+        except Exception as error:  # noqa: BLE001  # a half-done step must not be followed by another
+            self._fail(error)
+
+    def _apply(self, effects: Effects, now_ms: int) -> None:
+        for event in effects.trace:
+            self._note(now_ms, event)
+        for urgent in effects.immediate:
+            self._release(urgent)
+        if not self._running:
+            return
+        if effects.persist is not None:
+            self._hand_over(effects.persist, effects.after_persist)
+        elif self._pending:
+            self._pending[-1].held.extend(effects.after_persist)
+        else:
+            for outgoing in effects.after_persist:
+                self._release(outgoing)
+        if effects.deadline_ms is not None:
+            self._wake_up.set(effects.deadline_ms, now_ms)
+
+    def _hand_over(self, batch: DiskBatch, held: Sequence[Outgoing]) -> None:
+        self._pending.append(_Pending(batch.token, list(held)))
+        self._writer.hand_over(batch)
+
+    def _on_written(self, written: Written) -> None:
+        """Handle a completed write: send each batch's held messages in order, and notify the
+        core.
+        """
+        self._telemetry.on_written(written)
+        for token in written.tokens:
+            if not self._running:
+                return
+            try:
+                pending = self._pending.popleft()
+                invariant(
+                    pending.token == token, "batches became durable out of order", token=token
+                )
+                for outgoing in pending.held:
+                    self._release(outgoing)
+            except Exception as error:  # noqa: BLE001  # as in `_step`
+                self._fail(error)
+                return
+            self._step(Persisted(token))
+
+    def _release(self, outgoing: Outgoing) -> None:
+        if not self._running:
+            return  # halted in the middle of this step
+        match outgoing:
+            case Promise(to, frame):
+                self._network.send(to, frame, promise=True)
+            case Hearsay(to, frame):
+                self._network.send(to, frame, promise=False)
+            case CheckBodies():
+                self._checks.put_nowait(outgoing)
+            case Reply(token, answers):
+                future = self._submissions.get(token)
+                if future is not None and not future.done():
+                    future.set_result(answers)
+            case Readable(token):
+                self.leadership.readable(token)
+            case Halt(sentence):
+                self._halt(sentence, None)
+            case _:
+                assert_never(outgoing)
+
+    def _note(self, now_ms: int, event: TraceEvent) -> None:
+        self._trace.append((now_ms, event))
+        self._telemetry.on_trace(event)
+        if event.name == "block-final":
+            self.arrivals.wake()
+        if event.name == "alarm":
+            _log.warning("alarm", **event.facts)
+        if event.name == "peer-garbage":
+            peer = event.facts["peer"]
+            invariant(
+                isinstance(peer, int),
+                "peer-garbage event does not identify the peer",
+                facts=dict(event.facts),
+            )
+            self._network.blame(NodeId(int(str(peer))))
+        self._story.debug("trace", name=event.name, facts=event.facts)
+
+    async def _answered(
+        self, token: int, future: asyncio.Future[tuple[Answer, ...]], timeout_s: float
+    ) -> tuple[Answer, ...]:
+        done, _ = await asyncio.wait((future,), timeout=timeout_s)
+        if not done:
+            self._step(ClientGone(token))  # the core answers with what is durable so far
+            done, _ = await asyncio.wait((future,), timeout=LAST_WORD_SECONDS)
+        if not done:
+            raise OperationalError(
+                "timed out waiting for the node to report the submission's status"
+            )
+        return future.result()
+
+    # Signature checks
+
+    async def _check(self) -> None:
+        """Process queued signature checks and pass the results to the core, until cancelled. Small
+        requests are combined, because one larger batch is cheaper to verify.
+        """
+        try:
+            while True:
+                jobs = [await self._checks.get()]
+                bodies, ids = list(jobs[0].bodies), list(jobs[0].ids)
+                while len(bodies) < SLICE and not self._checks.empty():
+                    jobs.append(self._checks.get_nowait())
+                    bodies += jobs[-1].bodies
+                    ids += jobs[-1].ids
+                verdicts = await self._verifiers.check(bodies, ids)
+                start = 0
+                for job in jobs:
+                    end = start + len(job.bodies)
+                    self._step(BodiesChecked(job.token, verdicts[start:end]))
+                    start = end
+                # Reading a queue that is never empty does not yield to the loop.
+                await asyncio.sleep(0)
+                await asyncio.sleep(0)
+        except Exception as error:  # noqa: BLE001  # a lost check is a lost transaction
+            self._fail(error)
+
+    # Halting ------------------------------------------------------------------------------------
+
+    def _fail(self, error: Exception) -> None:
+        kind = {
+            InvariantError: "internal invariant violated",
+            OperationalError: "operational error",
+        }
+        self._halt(f"{kind.get(type(error), 'a step failed')}: {error}", error)
+
+    def _halt(self, sentence: str, error: Exception | None) -> None:
+        """Halt the node permanently. Disable the signer first, then write the diagnostic bundle."""
+        if self._halted is not None:
+            return
+        self._running = False
+        self._halted = sentence
+        if self._signer is not None:
+            self._signer.seal()
+        self._wake_up.cancel()
+        self._abandon(sentence)
+        try:
+            folder, now_ms, status = self._diagnosis_folder, self._clock(), self._last_status()
+            path = write_in_time(
+                lambda: write_diagnosis(folder, now_ms, sentence, error, status, self._trace)
+            )
+            _log.critical("halted", sentence=sentence, diagnosis=str(path))
+        except Exception as trouble:  # noqa: BLE001  # the node must end, whatever becomes of its word
+            _log.critical("halted", sentence=sentence, no_diagnosis=str(trouble))
+        self._halt_signal.set()
+
+    def _last_status(self) -> object:
+        try:
+            return self._replica.status()
+        except Exception as error:  # noqa: BLE001  # a broken replica may not even know itself
+            return {"unknown": str(error)}
+
+    def _abandon(self, sentence: str) -> None:
+        for future in self._submissions.values():
+            if not future.done():
+                future.set_exception(OperationalError(f"{sentence}; the outcome is unknown"))
+        self.leadership.abandon(sentence)

@@ -1,0 +1,229 @@
+"""Runs transaction checks inline, in threads or in processes, behind a single interface.
+
+Transactions are checked in slices of at most `SLICE`, yielding to the event loop in between so that
+votes are not delayed. In measurements on two cores, inline checking is fastest over 60 s, while
+threads help in short runs but add latency. Processes pay off from four cores.
+
+This module also measures the CPU time of all checks and of a sample of bare signature
+verifications, which the benchmark uses as its baseline.
+"""
+
+import asyncio
+import multiprocessing
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass
+from typing import Protocol
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.keys import verify_spend
+from tallystick.node.core.events import BodyVerdict, CheckedBody
+
+SLICE = 256
+"""Transactions checked without yielding, about 11 ms on 2026 hardware. Larger slices gain nothing,
+and smaller ones cost event loop iterations.
+"""
+
+SAMPLED = 8
+"""Transactions per timing sample."""
+
+SAMPLE_EVERY = 8 * SLICE
+"""Transactions between timing samples. Sampling adds 0.4% to the cost of checks."""
+
+WORKERS_MAX = 64
+"""Maximum number of verifier threads or processes per node."""
+
+
+class Checker(Protocol):
+    """The interface of `node.core.mempool.admission.BodyChecker`, which is pure and may be called from
+    any thread, one at a time.
+    """
+
+    def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]: ...
+
+
+@dataclass(slots=True)
+class CheckCounters:
+    """Cumulative counts and CPU time of transaction checks since startup."""
+
+    checked_total: int = 0
+    check_cpu_seconds: float = 0.0
+    """CPU time of complete checks: decoding, canonical form, digest and signatures."""
+    sampled_total: int = 0
+    sampled_cpu_seconds: float = 0.0
+    """CPU time of the sampled signature verifications only, measured in the checking thread."""
+
+
+class Verifiers(Protocol):
+    """The transaction checking interface that the driver uses. Up to `parallel` calls to `check`
+    may run concurrently.
+    """
+
+    parallel: int
+    counters: CheckCounters
+
+    async def check(
+        self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
+    ) -> tuple[BodyVerdict, ...]:
+        """Check transactions and return one result for each, in order. `ids` are their ids in the
+        same order.
+        """
+        ...
+
+    async def close(self) -> None: ...
+
+
+class InlineVerifiers:
+    """Checks transactions on the event loop thread."""
+
+    parallel = 1
+
+    def __init__(self, checker: Checker) -> None:
+        self._checker = checker
+        self.counters = CheckCounters()
+        self._until_sample = SAMPLE_EVERY
+
+    async def check(
+        self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
+    ) -> tuple[BodyVerdict, ...]:
+        verdicts: list[BodyVerdict] = []
+        for start in range(0, len(bodies), SLICE):
+            if start:
+                # Yield twice: the first iteration reads the sockets, and the second delivers their
+                # frames.
+                await asyncio.sleep(0)
+                await asyncio.sleep(0)
+            part, names = bodies[start : start + SLICE], ids[start : start + SLICE]
+            self._until_sample -= len(part)
+            sample = self._until_sample <= 0
+            checked, cost = _check_slice(self._checker, part, names, sample)
+            if sample:
+                self._until_sample = SAMPLE_EVERY
+            _add(self.counters, cost)
+            verdicts += checked
+        return tuple(verdicts)
+
+    async def close(self) -> None:
+        """Do nothing, because there are no workers to stop."""
+
+
+class PoolVerifiers:
+    """Checks slices of transactions in parallel in an executor, and returns the results in
+    order.
+    """
+
+    def __init__(
+        self, executor: Executor, run: Callable[..., "_SliceResult"], parallel: int
+    ) -> None:
+        self._executor = executor
+        self._run = run
+        self.parallel = parallel
+        self.counters = CheckCounters()
+        self._until_sample = SAMPLE_EVERY
+
+    async def check(
+        self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
+    ) -> tuple[BodyVerdict, ...]:
+        loop = asyncio.get_running_loop()
+        slices = []
+        for start in range(0, len(bodies), SLICE):
+            part, names = list(bodies[start : start + SLICE]), list(ids[start : start + SLICE])
+            self._until_sample -= len(part)
+            sample = self._until_sample <= 0
+            if sample:
+                self._until_sample = SAMPLE_EVERY
+            slices.append(loop.run_in_executor(self._executor, self._run, part, names, sample))
+        try:
+            results = await asyncio.gather(*slices)
+        except BrokenProcessPool as error:
+            raise OperationalError("a verifier process died") from error
+        for _, cost in results:
+            _add(self.counters, cost)
+        return tuple(verdict for verdicts, _ in results for verdict in verdicts)
+
+    async def close(self) -> None:
+        await asyncio.to_thread(self._executor.shutdown, True, cancel_futures=True)
+
+
+def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
+    """Create verifiers backed by a thread pool. The threads run in parallel because libsecp256k1
+    releases the GIL. The checker must be thread-safe.
+    """
+
+    def run(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
+        return _check_slice(checker, bodies, ids, sample)
+
+    _bounded(threads)
+    return PoolVerifiers(ThreadPoolExecutor(threads, thread_name_prefix="verifier"), run, threads)
+
+
+def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> PoolVerifiers:
+    """Create verifiers backed by a process pool. `make_checker` runs once in each process and must
+    be a module-level function or a partial of one.
+    """
+    _bounded(processes)
+    executor = ProcessPoolExecutor(
+        processes,
+        mp_context=multiprocessing.get_context("spawn"),
+        initializer=_begin_process,
+        initargs=(make_checker,),
+    )
+    return PoolVerifiers(executor, _check_in_process, processes)
+
+
+_Cost = tuple[int, int, int, int]
+"""(transactions checked, their CPU time in ns, signatures sampled, their CPU time in ns)."""
+_SliceResult = tuple[list[BodyVerdict], _Cost]
+
+_process_checker: list[Checker] = []
+
+
+def _begin_process(make_checker: Callable[[], Checker]) -> None:
+    _process_checker.append(make_checker())
+
+
+def _check_in_process(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
+    return _check_slice(_process_checker[0], bodies, ids, sample)
+
+
+def _check_slice(
+    checker: Checker, bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool
+) -> _SliceResult:
+    began = time.thread_time_ns()
+    verdicts = checker.check_all(list(bodies), ids)
+    ended = time.thread_time_ns()
+    sampled, sampled_ns = _sample(verdicts) if sample else (0, 0)
+    return verdicts, (len(verdicts), ended - began, sampled, sampled_ns)
+
+
+def _sample(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
+    """Re-verify the signatures of a few valid transactions, and return the signature count and CPU
+    time in ns.
+
+    The whole sample is timed at once, because reading the clock for each signature would distort
+    the result.
+    """
+    good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)][:SAMPLED]
+    signed = [(each.digest, each.transaction.witnesses) for each in good]
+    began = time.thread_time_ns()
+    for digest, witnesses in signed:
+        for witness in witnesses:
+            verify_spend(witness.key, digest, witness.signature)
+    spent_ns = time.thread_time_ns() - began
+    return sum(len(witnesses) for _, witnesses in signed), spent_ns
+
+
+def _add(counters: CheckCounters, cost: _Cost) -> None:
+    checked, check_ns, sampled, sampled_ns = cost
+    counters.checked_total += checked
+    counters.check_cpu_seconds += check_ns / 1e9
+    counters.sampled_total += sampled
+    counters.sampled_cpu_seconds += sampled_ns / 1e9
+
+
+def _bounded(workers: int) -> None:
+    if not 1 <= workers <= WORKERS_MAX:
+        raise ValueError(f"verifier workers must be 1 to {WORKERS_MAX}, not {workers}")

@@ -1,0 +1,102 @@
+"""Signs this validator's statement that it is ready for the next protocol level
+(`contracts.protocol_levels`).
+
+A validator must not have valid signatures for two definitions of the same level. The latest
+statement is written to disk before the signature is returned, so a different release that later
+runs here can see it.
+
+`node.api` authorizes the request, `contracts.upgrade` checks that enough validators are ready, and
+`node.api.status_handlers` serves `readyz`.
+"""
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from tallystick.common.atomic_files import write_output
+from tallystick.contracts.deadlines import READY_MS_MAX
+from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, NEWEST, level_in, meaning_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Ready
+from tallystick.network.wire.vote_signing import ready_message
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ports import VoteSigner
+
+FILE: Final = "ready.json"
+"""Name of the readiness file in the data folder. Older releases ignore it."""
+
+
+class Word(msgspec.Struct, frozen=True):
+    """The last readiness statement that this validator signed, as stored on disk."""
+
+    level: int
+    meaning: str
+    """Hash of the protocol level's definition, in hex."""
+    until_ms: int
+
+
+class Readiness:
+    """Signs this validator's readiness statements for protocol upgrades."""
+
+    def __init__(self, signer: VoteSigner, ledger: Ledger, folder: Path) -> None:
+        """Create the signer. The latest statement is stored in `folder`."""
+        self._signer, self._ledger, self._path = signer, ledger, folder / FILE
+
+    def ready_for(self, level: int) -> Ready:
+        """Sign a statement that this validator supports protocol level `level`. It is valid for one
+        hour of block time.
+
+        Raises `Refused` with WRONG_LEVEL if `level` is not the next level or this release does not
+        support it. Raises `Refused` with NOT_READY if this node is not in the validator set, or has
+        an unexpired statement for a different definition of the level.
+        """
+        ledger = self._ledger
+        present = level_in(ledger.state.record(LEVEL_KEY)).number
+        if level != present + 1:
+            raise Refused(
+                RejectReason.WRONG_LEVEL,
+                f"the network is at protocol level {present}, so the next level is {present + 1}",
+            )
+        if level not in LEVELS:
+            raise Refused(
+                RejectReason.WRONG_LEVEL,
+                f"this node's release supports protocol levels up to {NEWEST}: install a newer "
+                "release",
+            )
+        if self._signer.node not in ledger.members:
+            raise Refused(RejectReason.NOT_READY, "this node is not in the current validator set")
+        meaning, until_ms = meaning_of(LEVELS[level]), ledger.time_ms + READY_MS_MAX
+        self._keep(Word(level, meaning.hex(), until_ms))
+        said = ready_message(ledger.chain, ledger.genesis.lane, level, meaning, until_ms)
+        return Ready(self._signer.node, until_ms, self._signer.sign(said))
+
+    def _keep(self, word: Word) -> None:
+        """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier
+        one.
+        """
+        try:
+            earlier = self._read()
+            if (
+                earlier is not None
+                and (earlier.level, earlier.until_ms >= self._ledger.time_ms) == (word.level, True)
+                and earlier.meaning != word.meaning
+            ):
+                minutes = 1 + (earlier.until_ms - self._ledger.time_ms) // 60_000
+                raise Refused(
+                    RejectReason.NOT_READY,
+                    "another release on this node signed readiness for a different definition "
+                    f"of protocol level {word.level}. Try again in {minutes} minutes",
+                )
+            write_output(self._path, msgspec.json.encode(word))
+        except OSError as error:
+            raise Refused(
+                RejectReason.NOT_READY, f"cannot save the readiness statement: {error}"
+            ) from error
+
+    def _read(self) -> Word | None:
+        try:
+            return msgspec.json.decode(self._path.read_bytes(), type=Word)
+        except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+            return None

@@ -1,0 +1,110 @@
+"""Loads the node's vote key from an owner-only PEM file (PKCS#8, optionally encrypted).
+
+After `seal`, the signer never signs again. The double-sign guard decides whether a statement may be
+signed before the signer is called.
+"""
+
+import os
+import stat
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    KeySerializationEncryption,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import InvariantError, OperationalError
+from tallystick.network.wire.ids import NodeId
+
+
+class FileVoteSigner:
+    """Signs votes with a key held in memory; implements `node.core.ports.VoteSigner`."""
+
+    def __init__(self, node: NodeId, path: Path, password: bytes | None = None) -> None:
+        """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or
+        not private.
+        """
+        self.node = node
+        self._key: Ed25519PrivateKey | None = _load(path, password)
+        self.public_key = self._key.public_key().public_bytes_raw()
+        """The 32-byte public key, as listed in the genesis document."""
+
+    def sign(self, message: bytes) -> bytes:
+        """Sign `message` and return the 64-byte signature. Raises `InvariantError` after `seal`."""
+        if self._key is None:
+            raise InvariantError("a halted node was asked to sign")
+        return self._key.sign(message)
+
+    def seal(self) -> None:
+        """Discard the key so that this process can no longer sign votes."""
+        self._key = None
+
+
+def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
+    """Generate a vote key, write it to `path` (mode 0600, synced) and return the 32-byte public
+    key. Never overwrites an existing file.
+    """
+    key = Ed25519PrivateKey.generate()
+    encryption: KeySerializationEncryption = NoEncryption()
+    if password is not None:
+        encryption = BestAvailableEncryption(password)
+    data = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
+    try:
+        handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    except FileExistsError:
+        raise OperationalError(f"{path} already exists. A vote key is never overwritten.") from None
+    with os.fdopen(handle, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(handle)
+    sync_folder(path.parent)
+    return key.public_key().public_bytes_raw()
+
+
+def _load(path: Path, password: bytes | None) -> Ed25519PrivateKey:
+    data = read_private_file(path)
+    try:
+        key = load_pem_private_key(data, password)
+    except (ValueError, TypeError) as error:
+        hint = (
+            "Check the password."
+            if b"ENCRYPTED" in data
+            else "The file is not a private key in PEM format."
+        )
+        raise OperationalError(f"cannot read the vote key {path}: {error}. {hint}") from None
+    if not isinstance(key, Ed25519PrivateKey):
+        raise OperationalError(f"{path} contains a {type(key).__name__}, not an Ed25519 vote key.")
+    return key
+
+
+def read_private_file(path: Path) -> bytes:
+    """Return the contents of a key file. Raises `OperationalError` unless the file is owned by, and
+    accessible only to, the current user.
+    """
+    try:
+        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+    except OSError as error:
+        raise OperationalError(f"cannot open the key file {path}: {error.strerror}") from None
+    with os.fdopen(handle, "rb") as file:
+        facts = os.fstat(handle)
+        if not stat.S_ISREG(facts.st_mode):
+            raise OperationalError(f"the key file {path} is not a regular file.")
+        if facts.st_mode & 0o077:
+            raise OperationalError(
+                f"the key file {path} is accessible to other users (mode "
+                f"{facts.st_mode & 0o777:04o}). Run: chmod 600 {path}. If the file system does "
+                "not support permissions (a USB drive, a Windows share), move the file or "
+                "mount it with -o umask=077,uid=USER"
+            )
+        if facts.st_uid != os.geteuid():
+            raise OperationalError(
+                f"the key file {path} belongs to user {facts.st_uid}, not to the user running this "
+                "process."
+            )
+        return file.read()

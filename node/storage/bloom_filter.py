@@ -1,0 +1,103 @@
+"""In-memory Bloom filter with one hash function (Bloom 1970) that identifies keys absent from a
+table.
+
+Every new payment is looked up to prevent duplicates, and the key is almost always absent. LevelDB
+has its own filters, but it searches its newest rows first, which costs ten times as much. This
+filter also checks many keys per call.
+
+The result is either "certainly absent" or "check the database". Keys stored before startup are
+loaded in batches, one batch per write, and until they are all loaded every lookup goes to the
+database. Once half of the keys have been deleted, the filter is rebuilt in the same way while the
+old one keeps serving. Rows that are not yet durable are checked first, in `write_overlay`.
+"""
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+from typing import Final
+
+from tallystick.node.storage.row_crypto import mark, unmarked
+
+FILTER_BYTES: Final = 16 * 1024 * 1024
+"""Filter size, 128 million bits. With 10 million keys, one absent key in 13 still needs a database
+lookup.
+"""
+
+NAMES_PER_WRITE_MAX: Final = 4_096
+"""Existing keys loaded per write while the filter is first built. Takes about 3 ms."""
+RENEWED_PER_WRITE: Final = 512
+"""Existing keys loaded per write while the filter is rebuilt."""
+
+GONE_MIN: Final = 1_000_000
+"""Minimum number of deleted keys before a rebuild. This many cause an unnecessary database read in
+1% of lookups.
+"""
+
+
+class NameFilter:
+    """Bloom filter over the keys of one table. Call `lacking` on any thread and all other methods
+    on the writer thread.
+    """
+
+    __slots__ = ("_added", "_bits", "_coming", "_cursor", "_deleted", "table")
+
+    def __init__(self, table: bytes) -> None:
+        """Create a filter for the table whose one-letter key prefix is `table`."""
+        self.table = table
+        self._bits: bytearray | None = None
+        """The active filter, or None until all existing keys have been loaded."""
+        self._begin()
+
+    def _begin(self) -> None:
+        """Start building a new filter from the stored keys. The old filter stays active until it is
+        complete.
+        """
+        self._coming: bytearray | None = bytearray(FILTER_BYTES)
+        self._cursor: bytes | None = self.table
+        """The last existing key that was loaded, or None when loading is complete."""
+        self._added = self._deleted = 0
+
+    def lacking(self, names: Collection[bytes]) -> set[bytes]:
+        """Return the keys that certainly have no durable row. The remaining keys may or may not
+        have one.
+        """
+        bits = self._bits
+        return set() if bits is None else unmarked(names, bits)
+
+    def add(self, names: Collection[bytes]) -> None:
+        """Add the keys of rows that are about to be written. Call this before the overlay releases
+        those rows.
+        """
+        for bits in (self._bits, self._coming):
+            if bits is not None:
+                mark(names, bits)
+        self._added += len(names)
+
+    def drop(self, rows: int) -> None:
+        """Count deleted rows. Their bits stay set until the next rebuild, because other keys may
+        share them.
+        """
+        self._deleted += rows
+
+    def renew(self) -> None:
+        """Start rebuilding the filter if half of the keys have been deleted. Call this only between
+        writes, when every key is either durable or yet to be added.
+        """
+        if self._cursor is None and self._deleted >= max(GONE_MIN, self._added // 2):
+            self._begin()
+
+    @property
+    def cursor(self) -> bytes | None:
+        """The key after which loading continues, or None when all existing keys are loaded."""
+        return self._cursor
+
+    def read_on(self, names: Iterator[bytes]) -> None:
+        """Load the next batch of existing keys, given in ascending order from the cursor. A short
+        batch completes the new filter and activates it.
+        """
+        most = NAMES_PER_WRITE_MAX if self._bits is None else RENEWED_PER_WRITE
+        found = list(islice(names, most))
+        self.add(found)
+        if len(found) == most:
+            self._cursor = found[-1]
+        else:
+            self._cursor, self._bits, self._coming = None, self._coming, None

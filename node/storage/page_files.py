@@ -1,0 +1,90 @@
+"""Stores large pages of the accounts table in separate files next to the database.
+
+LevelDB's compaction would write a short-lived 500 kB page five times. Instead, each large page
+alternates between two files. The new file is synced first, and the database batch then stores a
+short pointer to it. Until that batch is durable, the other file remains current.
+
+The files need no checksums. Their contents are encrypted (`row_encryption`), so a modified, truncated or
+swapped file fails to decrypt.
+"""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from struct import Struct
+from typing import Final
+
+from tallystick.common.atomic_files import sync_folder
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.storage.resident_table import PAGE
+from tallystick.node.storage.write_overlay import Pairs
+
+ROW_BYTES_MIN: Final = 64 * 1024
+"""Minimum size of a page stored in a file. Smaller pages are written often, and a separate sync
+would cost more than keeping them in LevelDB.
+"""
+
+_PLACE: Final = Struct(">II")
+"""Pointer stored in the database: the current file (0 or 1) and the page length. Every encrypted
+row is longer than this.
+"""
+
+
+class RowFiles:
+    """The page files of one database. Call `put` on the writer thread and `whole` on any thread."""
+
+    def __init__(self, folder: Path, row: Callable[[bytes], bytes | None]) -> None:
+        """Use page files in `folder`, the database's own folder, so that they are moved and copied
+        with it. `row` reads a key from the database.
+        """
+        sync_folder(folder)  # an earlier process may have been killed before syncing
+        self._folder = folder
+        self._row = row
+
+    def put(self, pairs: Pairs) -> Pairs:
+        """Write large pages durably to files, and return the batch with pointers in their place.
+        Raises `OSError` if the disk is full or fails.
+        """
+        large = {
+            key: self._kept(key, row)
+            for key, row in pairs.items()
+            if row is not None and len(row) >= ROW_BYTES_MIN and key[:1] == PAGE
+        }
+        return {**pairs, **large} if large else pairs
+
+    def _kept(self, key: bytes, row: bytes) -> bytes:
+        before = self._row(key) or b""
+        taken = _PLACE.unpack(before)[0] if _is_place(key, before) else 1
+        path = self._path(key, 1 - taken)
+        is_new = not path.exists()
+        # The file is not truncated, because changing its length costs an extra file system write.
+        # Symlinks are not followed, because in a `temporary_copy` they point to another database's
+        # pages.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+        handle = os.open(path, flags, 0o600)
+        with os.fdopen(handle, "wb") as file:
+            file.write(row)
+            file.flush()
+            os.fdatasync(handle)
+        if is_new:
+            sync_folder(self._folder)
+        return _PLACE.pack(1 - taken, len(row))
+
+    def whole(self, key: bytes, row: bytes) -> bytes:
+        """Return the page from its file if `row` refers to one, else `row` itself."""
+        if not _is_place(key, row):
+            return row
+        which, size = _PLACE.unpack(row)
+        try:
+            with self._path(key, which).open("rb") as file:
+                return file.read(size)
+        except OSError as error:
+            raise OperationalError(f"cannot read a page of the accounts table: {error}") from error
+
+    def _path(self, key: bytes, which: int) -> Path:
+        """Return the path of one of a page's two files. LevelDB ignores files with these names."""
+        return self._folder / f"page-{key.hex()}-{which}"
+
+
+def _is_place(key: bytes, row: bytes) -> bool:
+    return len(row) == _PLACE.size and key[:1] == PAGE

@@ -1,0 +1,116 @@
+"""In-memory layout of a table: 256 pages indexed by the first byte of the row key, each split into
+buckets ("parts") by the next bits.
+
+An entry is a 20-byte key, a 4-byte length and the row. A bucket is a concatenation of entries.
+Lookups parse a bucket entry by entry and never use substring search, because an account holder
+controls some bytes of their row and could embed a fake key there.
+
+`_entries.c` is an optional accelerator (PEP 399). `resident_table` handles the on-disk format.
+"""
+
+from typing import Final
+
+Pages = list[list[bytes]]
+"""One list of buckets for each of the 256 pages. The list is empty if the page has never held a
+row.
+"""
+
+NAME_BYTES: Final = 20
+"""Length of a row key. Keys are hashes, so pages and buckets fill evenly."""
+PARTS: Final = 2_048
+"""Buckets per page. A table of one million rows has about two rows per bucket."""
+
+_HEAD: Final = NAME_BYTES + 4
+_DELETED: Final = b"\xff" * 4
+"""Tombstone value of the length field for a deleted row."""
+_PART_SHIFT: Final = 16 - (PARTS - 1).bit_length()
+
+
+def entry_of(name: bytes, row: bytes | None) -> bytes:
+    """Encode a key of `NAME_BYTES` bytes and its row as an entry. A `row` of None encodes a
+    deletion.
+    """
+    return name + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
+
+
+def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
+    """Decode concatenated entries into (key, row) pairs, where a deleted row is None. Raises
+    `ValueError` if the last entry is truncated.
+    """
+    rows: list[tuple[bytes, bytes | None]] = []
+    at, size = 0, len(entries)
+    while at < size:
+        row = at + _HEAD
+        length = entries[at + NAME_BYTES : row]
+        end = row if length == _DELETED else row + int.from_bytes(length, "big")
+        if end > size:
+            raise ValueError("an entry is cut")
+        rows.append(
+            (entries[at : at + NAME_BYTES], None if length == _DELETED else entries[row:end])
+        )
+        at = end
+    return rows
+
+
+def row_of(pages: Pages, name: bytes) -> bytes | None:
+    """Return the row whose key is `name` (`NAME_BYTES` bytes), or None if there is none."""
+    page = pages[name[0]]
+    if not page:
+        return None
+    part = page[int.from_bytes(name[1:3], "big") >> _PART_SHIFT]
+    at, end = _place(part, name)
+    return part[at + _HEAD : end] if at != end else None
+
+
+def rows_of(pages: Pages, keys: list[bytes]) -> dict[bytes, bytes]:
+    """Look up several keys and return the rows that exist. Each key includes the one-letter table
+    prefix.
+    """
+    found = {key: row_of(pages, key[1:]) for key in keys}
+    return {key: row for key, row in found.items() if row is not None}
+
+
+def take_in(pages: Pages, entries: bytes, wanted: bytes) -> None:
+    """Apply encoded entries to the pages, inserting, replacing or deleting rows.
+
+    `wanted` has one byte per page; entries for a page whose byte is 0 are skipped. Raises
+    `ValueError` if the last entry is truncated, in which case earlier entries may already have been
+    applied.
+    """
+    for name, row in rows_in(entries):
+        if not wanted[name[0]]:
+            continue
+        page = pages[name[0]]
+        if not page:
+            page.extend([b""] * PARTS)
+        number = int.from_bytes(name[1:3], "big") >> _PART_SHIFT
+        part = page[number]
+        at, end = _place(part, name)
+        new = b"" if row is None else entry_of(name, row)
+        page[number] = part[:at] + new + part[end:]
+
+
+try:
+    from tallystick.node.storage._entries import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
+        row_of,
+        rows_in,
+        rows_of,
+        take_in,
+    )
+except ImportError:
+    COMPILED = False
+else:
+    COMPILED = True
+
+
+def _place(part: bytes, name: bytes) -> tuple[int, int]:
+    """Return the start and end offsets of the entry for `name`. Both equal the bucket's length if
+    the key is absent.
+    """
+    at, size = 0, len(part)
+    while at < size:
+        end = at + _HEAD + int.from_bytes(part[at + NAME_BYTES : at + _HEAD], "big")
+        if part.startswith(name, at):
+            return at, end
+        at = end
+    return size, size

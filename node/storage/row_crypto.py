@@ -1,0 +1,89 @@
+"""Per-row hot paths of the store: hashing keys, encrypting rows, and setting and testing Bloom
+filter bits.
+
+`_rows.c` is an optional accelerator (PEP 399) that gives identical results. `row_encryption` chooses the
+keys and counters, and `bloom_filter` decides when a filter can be used.
+"""
+
+from collections.abc import Collection, Iterable
+from hashlib import blake2b
+from typing import Final
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+NAME_BYTES: Final = 16
+"""Length of a hashed key without its table prefix. Among 2^40 rows the collision probability is
+2^-49, and a read detects a collision from the key stored inside the row.
+"""
+NAME_BYTES_MAX: Final = 128
+"""Maximum key length, one BLAKE2b block. The longest key that the core uses has 65 bytes."""
+HEIGHT_NAME_BYTES: Final = 9
+
+
+def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) -> list[bytes]:
+    """Apply `sealing.Names.opaque` to each key. `height_tables` is the concatenated prefixes of the
+    tables keyed by height.
+    """
+    keyed = blake2b(key=name_key, digest_size=NAME_BYTES).copy
+    hidden = []
+    for name in names:
+        if not 0 < len(name) <= NAME_BYTES_MAX:
+            raise ValueError(f"a name is 1 to {NAME_BYTES_MAX} bytes")
+        if len(name) == HEIGHT_NAME_BYTES and name[0] in height_tables:
+            hidden.append(name)
+        else:
+            hashed = keyed()
+            hashed.update(name)
+            hidden.append(name[:1] + hashed.digest())
+    return hidden
+
+
+def sealed_rows(
+    hidden: Iterable[bytes],
+    names: Iterable[bytes],
+    values: Iterable[bytes | None],
+    data_key: bytes,
+    number: int,
+    counter: int,
+    salt: bytes,
+) -> dict[bytes, bytes | None]:
+    """Encrypt rows in the format described in `row_encryption` and return them by hashed key. The nonce
+    counter starts at `counter` and increases by one per row.
+    """
+    encrypt, head = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
+    batch: dict[bytes, bytes | None] = {}
+    for at, (opaque, name, value) in enumerate(zip(hidden, names, values, strict=True), counter):
+        nonce = at.to_bytes(4, "big") + salt
+        plain = None if value is None else bytes([len(name)]) + name + value
+        batch[opaque] = None if plain is None else head + nonce + encrypt(nonce, plain, opaque)
+    return batch
+
+
+def unmarked(names: Collection[bytes], bits: bytearray) -> set[bytes]:
+    """Return the keys whose Bloom filter bit is not set. The number of bits in `bits` must be a
+    power of two.
+    """
+    # Python randomizes hashes per process, so an attacker cannot choose keys that share a bit.
+    mask = 8 * len(bits) - 1
+    return {name for name in names if not bits[(at := hash(name) & mask) >> 3] & 1 << (at & 7)}
+
+
+def mark(names: Collection[bytes], bits: bytearray) -> None:
+    """Set the Bloom filter bit for each key."""
+    mask = 8 * len(bits) - 1
+    for name in names:
+        at = hash(name) & mask
+        bits[at >> 3] |= 1 << (at & 7)
+
+
+try:
+    from tallystick.node.storage._rows import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
+        mark,
+        opaque_names,
+        sealed_rows,
+        unmarked,
+    )
+except ImportError:
+    COMPILED = False
+else:
+    COMPILED = True

@@ -1,0 +1,191 @@
+"""Row encryption: AES-256-GCM over the row key and value, stored under a hashed key.
+
+An encrypted row is `data key u32 ‖ counter u32 ‖ salt 8 ‖ GCM(length u8 ‖ name ‖ value) ‖ tag 16`.
+The nonce is counter ‖ salt, and the associated data is the hashed key. A hashed key is the table
+prefix plus 16 bytes of BLAKE2b (RFC 7693), keyed with the keyring's name key. Tables keyed by
+height keep their plain keys, because the core reads them in order.
+
+**A nonce is never reused with the same key.** A data key is random, belongs to a single `Sealer`,
+and is used only after it is durable in the keyring. A restart, rollback or restore from backup
+always generates a new one. The counter increases with every row or deletion and has 2^32 values;
+the key is replaced after 2^28 rows or 2^40 bytes. With non-random nonces, GCM's security bound for
+that volume is about 2^(2·36) / 2^129 < 2^-56.
+
+The per-batch random salt protects against cloning a running machine. Both clones then use the same
+key and counter, but their salts collide with a probability of only 2^-64.
+
+`keyring` stores the keys. Transactions and threading are handled elsewhere.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from hashlib import blake2b
+from struct import Struct
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.node.storage.row_crypto import (
+    HEIGHT_NAME_BYTES,
+    NAME_BYTES,
+    opaque_names,
+    sealed_rows,
+)
+
+ROWS_PER_KEY_MAX: Final = 2**28
+BYTES_PER_KEY_MAX: Final = 2**40
+SALT_BYTES: Final = 8
+HEAD_BYTES: Final = 16
+TAG_BYTES: Final = 16
+
+_NUMBER = Struct(">I")
+
+
+class Names:
+    """Deterministically maps the core's row keys to the hashed keys stored in the database."""
+
+    def __init__(self, name_key: bytes, height_tables: frozenset[bytes]) -> None:
+        """Create the mapping. `height_tables` are the prefixes of tables keyed by 8-byte heights,
+        whose keys stay readable and sorted.
+        """
+        self._key = name_key
+        self._copy = blake2b(key=name_key, digest_size=NAME_BYTES).copy
+        self._height_tables = height_tables
+        self._letters = b"".join(sorted(height_tables))
+
+    def opaque(self, name: bytes) -> bytes:
+        """Return the 17-byte database key for `name`: the table prefix plus a keyed hash. Height
+        keys are returned unchanged.
+        """
+        if len(name) == HEIGHT_NAME_BYTES and name[:1] in self._height_tables:
+            return name
+        return self.hashed(name)
+
+    def opaque_all(self, names: Iterable[bytes]) -> list[bytes]:
+        """Apply `opaque` to several keys, which is faster than separate calls."""
+        return opaque_names(names, self._key, self._letters)
+
+    def hashed(self, name: bytes) -> bytes:
+        """Hash a key without checking whether it is a height key. Used by callers that scan all
+        rows.
+        """
+        keyed = self._copy()
+        keyed.update(name)
+        return name[:1] + keyed.digest()
+
+    def ordered(self, prefix: bytes) -> bool:
+        """Return whether keys that start with `prefix` keep their sort order in the database."""
+        return prefix[:1] in self._height_tables
+
+
+class Sealer:
+    """Encrypts rows and switches to a new data key when the current one reaches its usage limit.
+    Not thread-safe.
+    """
+
+    def __init__(
+        self,
+        names: Names,
+        new_key: Callable[[], tuple[int, bytes]],
+        rows_per_key_max: int = ROWS_PER_KEY_MAX,
+    ) -> None:
+        """Create the encryptor. `new_key` returns the number and bytes of an unused, durable data
+        key, and is first called for the first row.
+        """
+        invariant(
+            rows_per_key_max <= ROWS_PER_KEY_MAX,
+            "rows_per_key_max exceeds the safe limit for one data key",
+        )
+        self._names = names
+        self._new_key = new_key
+        self._rows_per_key_max = rows_per_key_max
+        self._key: bytes | None = None
+        self.number = 0
+        """Number of the data key in use; 0 if there is none yet."""
+        self._rows_left = 0
+        self._bytes_left = 0
+        self._counter = 0
+
+    def leave_key(self) -> None:
+        """Stop using the current data key, so that the next row gets a new one."""
+        self._rows_left = 0
+
+    def sealed(self, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
+        """Encrypt a batch for the database, hashing its keys. A value of None remains a
+        deletion.
+        """
+        if not pairs:
+            return {}
+        rows = len(pairs)
+        if rows > self._rows_left:
+            self._change_key()
+        invariant(
+            rows <= self._rows_left, "batch has more rows than one data key may encrypt", rows=rows
+        )
+        if self._key is None:
+            raise OperationalError("there is no data key")
+        hidden, salt = self._names.opaque_all(pairs), os.urandom(SALT_BYTES)
+        batch = sealed_rows(
+            hidden, pairs, pairs.values(), self._key, self.number, self._counter, salt
+        )
+        self._rows_left -= rows
+        self._counter += rows
+        self._bytes_left -= sum(map(len, filter(None, batch.values())))
+        if self._bytes_left <= 0:
+            self._rows_left = 0
+        return batch
+
+    def _change_key(self) -> None:
+        self.number, self._key = self._new_key()
+        self._counter = 0
+        self._rows_left = self._rows_per_key_max
+        self._bytes_left = BYTES_PER_KEY_MAX
+
+
+class Opener:
+    """Decrypts rows with any data key in the keyring. Thread-safe, because keys are only ever
+    added.
+    """
+
+    def __init__(self, data_keys: Mapping[int, bytes]) -> None:
+        self._decrypts: dict[bytes, Callable[[bytes, bytes, bytes], bytes]] = {}
+        """Decryption functions by data key number, which is the first four bytes of a row."""
+        for number, key in data_keys.items():
+            self.add(number, key)
+
+    def add(self, number: int, key: bytes) -> None:
+        """Register a data key. Call this before any row is encrypted with it."""
+        self._decrypts[_NUMBER.pack(number)] = AESGCM(key).decrypt
+
+    def opened(self, hidden: bytes, row: bytes) -> tuple[bytes, bytes]:
+        """Decrypt a row and return its key and value. Raises `OperationalError` if the row was
+        modified, truncated or moved, or its data key is not in the keyring.
+        """
+        if len(row) <= HEAD_BYTES + TAG_BYTES:
+            raise damaged(hidden, f"it is truncated to {len(row)} bytes")
+        decrypt = self._decrypts.get(row[:4])
+        if decrypt is None:
+            raise damaged(hidden, f"its data key {key_number(row)} is not in the keyring")
+        try:
+            plain = decrypt(row[4:HEAD_BYTES], row[HEAD_BYTES:], hidden)
+        except InvalidTag:
+            raise damaged(hidden, "it was modified or belongs to a different row key") from None
+        end = 1 + plain[0]
+        return plain[1:end], plain[end:]
+
+
+def key_number(row: bytes) -> int:
+    """Return the number of the data key that encrypted `row`, or 0 if the row is truncated."""
+    return int.from_bytes(row[:4], "big") if len(row) >= HEAD_BYTES else 0
+
+
+def damaged(hidden: bytes, why: str) -> OperationalError:
+    """Build the error for a row that cannot be decrypted, identified by its table prefix and
+    database key.
+    """
+    table = hidden[:1].decode("ascii", "replace")
+    return OperationalError(
+        f"the record {hidden[1:].hex()} of table {table!r} cannot be decrypted: {why}"
+    )

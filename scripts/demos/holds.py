@@ -1,0 +1,244 @@
+"""The `waiting` demo: held payments are enabled on a running network, and a bank's compliance team
+reviews them.
+
+A customer sends three payments above her limit. Two reviewers release the first, one reviewer
+denies the second, and the third expires without a decision. She then looks up the reason and how
+much she can still send.
+"""
+
+import argparse
+import json
+import re
+import shlex
+import subprocess
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+from demos.browser import Browser, texts
+from demos.display import Stage
+from demos.network import Setting, Terminal, perform
+from localnet.load import Load
+from localnet.network import BOOKS, LocalNetwork, Trouble, tallystick
+
+GOVERNOR = ("--as", "central-bank")
+BANK = ("--as", "bank-a")
+WINDOW_S = 5
+"""The length of an expiry window. It is short so that a payment expires during the demo."""
+LAPSES_S = 10
+SECONDS_MAX = 60.0
+
+LIMITS = """\
+[[limit]]
+asset = "USD"
+tier = 1
+one_payment = "1,000.00"
+in_24_hours = "5,000.00"
+people_decide = "50,000.00"
+"""
+
+LABELS = {"let go": "released", "refused": "denied", "lapsed": "not reviewed"}
+"""Labels for the printed summary, where they differ from the keys of the `--json` output."""
+
+Facts = dict[str, Any]
+
+
+def play(stage: Stage, options: argparse.Namespace) -> int:
+    """Run the held payments demo. Return 0 if all checks passed."""
+    setting = Setting(
+        "holding payments for manual review",
+        books=True,
+        window_s=WINDOW_S,
+        level=2,
+        ready_s=150,
+    )
+    return perform(stage, options, setting, tell)
+
+
+def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+    """Run chapters 2 to 5. Return whether all checks passed, and the summary."""
+    story = Story(stage, network)
+    with Load(network) as load:
+        held = story.raise_level() and story.open_accounts()
+    held = held and story.wait() and story.decide() and story.lapse() and story.explain()
+    facts = story.facts | {"payments": load.settled}
+    nodes = [name for name in network.running if name != BOOKS]
+    facts["state_roots"] = network.wait_same_state(nodes)
+    stage.table(
+        "Outcomes", [(LABELS.get(name, name), str(end)) for name, end in story.facts.items()]
+    )
+    return held, facts
+
+
+@dataclass
+class Story:
+    """The steps of the held payments demo at bank-a, and the state that they share."""
+
+    stage: Stage
+    network: LocalNetwork
+    facts: Facts = field(default_factory=dict)
+    accounts: dict[str, str] = field(default_factory=dict)
+    """The accounts of Alice and of the compliance desk, which reviews alongside the bank's root
+    account.
+    """
+    waiting: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """The identifiers of each held payment, keyed by its intended outcome."""
+
+    def __post_init__(self) -> None:
+        self.terminal = Terminal(self.stage, self.network.folder)
+
+    def raise_level(self) -> bool:
+        self.stage.chapter(
+            "Enable held payments",
+            "While four banks send payments, the central bank raises the protocol level and "
+            "sets the maximum amount that reviewers may approve.",
+        )
+        code, _ = self.terminal.run("network", "level", "raise", "3", *GOVERNOR, last=2)
+        if code == 0:
+            self.network.wait_level(3)
+        (self.network.folder / "people.toml").write_text(LIMITS)
+        changed, _ = self.terminal.run("change", "people.toml", "--yes", *GOVERNOR, last=4)
+        return self.stage.check(
+            code == changed == 0, "the network is at protocol level 3 and still settling payments"
+        )
+
+    def open_accounts(self) -> bool:
+        """Open accounts for Alice and the compliance desk, and appoint the desk as a reviewer
+        alongside the bank.
+        """
+        for name in ("alice", "desk"):
+            made = self.json(
+                "keys", "new", f"{name}.json", "--fast", "--password-file", self.password(name)
+            )
+            opened = self.json("account", "open", "--key", made["public_key"], "--tier", "1", *BANK)
+            self.accounts[name] = opened["opened"]
+        self.json("issue", self.accounts["alice"], "100000.00", "USD", *GOVERNOR)
+        named = self.json(
+            "waiting", "appoint", self.accounts["desk"], "--two-above", "USD=5000.00", *BANK
+        )
+        return self.stage.check(
+            named["outcome"] == "settled", "payments above 5,000.00 USD require dual approval"
+        )
+
+    def wait(self) -> bool:
+        self.stage.chapter(
+            "Send three payments above Alice's limit",
+            "Without --may-wait, such a payment is rejected. With it, the funds are reserved "
+            "and the payment is held for review.",
+        )
+        shop = self.root("bank-b")
+        refused = self.json("pay", shop, "8000.00", "USD", *self.by("alice"))
+        for name, amount, more in (
+            ("let go", "8000.00", ()),
+            ("refused", "3000.00", ()),
+            ("lapsed", "2000.00", ("--valid-for", str(LAPSES_S))),
+        ):
+            words = ("pay", shop, amount, "USD", "--may-wait", *more, *self.by("alice"))
+            self.waiting[name] = self.json(*words)
+        states = {each["outcome"] for each in self.waiting.values()}
+        held = refused["outcome"] == "rejected" and states == {"interim"}
+        return self.stage.check(
+            held, "all three payments are held, and the payee has received nothing"
+        )
+
+    def decide(self) -> bool:
+        self.stage.chapter(
+            "Review the held payments",
+            "Reviewers see why each payment is held, when it expires, and Alice's usual activity.",
+        )
+        self.terminal.run("waiting", "list", *BANK)
+        two, one = (self.waiting[name]["digest"] for name in ("let go", "refused"))
+        first, _ = self.terminal.run("waiting", "let-go", two, *self.by("desk"), last=1)
+        still = self.state("let go")
+        second, _ = self.terminal.run("waiting", "let-go", two, *BANK, last=1)
+        denied, _ = self.terminal.run("waiting", "deny", one, *BANK)
+        self.facts |= {name: self.state(name) for name in ("let go", "refused")}
+        held = self.stage.check(first == 0 and still == "interim", "one approval was not enough")
+        held &= self.stage.check(second == 0 and self.facts["let go"] == "settled", "the second approval released the payment")  # fmt: skip
+        return self.stage.check(denied == 0 and self.facts["refused"] == "rejected", "the second payment was denied") and held  # fmt: skip
+
+    def lapse(self) -> bool:
+        ends_s = time.monotonic() + SECONDS_MAX
+        while (state := self.state("lapsed")) == "interim" and time.monotonic() < ends_s:
+            time.sleep(0.5)
+        self.facts["lapsed"] = state
+        return self.stage.check(state == "expired", "the third payment expired without a decision, and its funds are available again")  # fmt: skip
+
+    def explain(self) -> bool:
+        self.stage.chapter(
+            "Look up the reason and the remaining limit",
+            "Alice checks her limits in her wallet, and opens the denied payment on her "
+            "bank's web page.",
+        )
+        self.terminal.run("account", "limits", *self.by("alice"))
+        said = self.page(self.waiting["refused"])
+        for sentence in said:
+            self.stage.tell(sentence)
+        told = any("in the next payment" in sentence for sentence in said)
+        return self.stage.check(told, "the page shows the reason and how much she can still send")
+
+    # -- helpers --
+
+    def json(self, *words: str) -> Facts:
+        """Print a command as a user would type it, run it with `--json`, and return the parsed
+        output.
+        """
+        self.stage.command(f"tallystick {shlex.join(words)}")
+        found = self.ask(*words)
+        why = f": {found['detail']}" if "detail" in found else ""
+        self.stage.quote(f"{found.get('outcome') or found.get('public_key')}{why}")
+        return found
+
+    def ask(self, *words: str) -> Facts:
+        """Run a command silently and return its JSON output. Raise `Trouble` if it reports an error
+        or prints no JSON.
+        """
+        run = subprocess.run(
+            tallystick(*words, "--json"),
+            cwd=self.network.folder,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        try:
+            found: Facts = json.loads(run.stdout)
+        except ValueError:
+            raise Trouble(run.stdout + run.stderr) from None
+        if "error" in found:
+            raise Trouble(str(found["error"]))
+        return found
+
+    def state(self, name: str) -> str:
+        """Return the current outcome of a held payment, according to its receipt."""
+        names = self.waiting[name]
+        outcome: str = self.ask("receipt", "show", names["account"], names["id"], *BANK)["outcome"]
+        return outcome
+
+    def by(self, name: str) -> tuple[str, ...]:
+        """Return the CLI options with which a customer of bank-a signs."""
+        return (
+            "--keystore", f"{name}.json", "--password-file", self.password(name),
+            "--account", self.accounts[name], "--token-file", "tokens/bank-a.jwt",
+        )  # fmt: skip
+
+    def password(self, name: str) -> str:
+        path = self.network.folder / f"{name}.password"
+        if not path.exists():
+            path.write_text(f"{name}'s own words\n")
+            path.chmod(0o600)
+        return path.name
+
+    def root(self, bank: str) -> str:
+        entries = self.network.document["participants"]
+        found: str = next(each["root_account"] for each in entries if each["name"] == bank)
+        return found
+
+    def page(self, payment: Facts) -> list[str]:
+        """Return the paragraphs of the explanation on a payment's web page."""
+        browser = Browser(self.network, "bank-a")
+        browser.wait_for_books()
+        place = browser.document(f"/v1/payments/{payment['account']}/{payment['id']}")["place"]
+        found = re.search(
+            r'<div class="notice.*?</div>', browser.page(f"/payments/{place}"), re.DOTALL
+        )
+        return texts(found[0], "p") if found else []

@@ -1,0 +1,246 @@
+"""Test vectors for non-inclusion proofs (`Absence`): between two entries, at the edges of a window,
+in an empty window, and invalid ones.
+
+The expiry window is the one that contains the example transfer's deadline. Its entries are
+synthetic, except for a copy of the transfer signed by an unrelated key, which does not prevent the
+proof. Nothing is executed: the state contains only the mark, the window's record, and filler
+records that make the map split.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any
+
+from msgspec.structs import replace
+
+from tallystick.network.proofs.expiry_windows import (
+    BYTES_ONLY,
+    CLOSED_WINDOW,
+    TOOK_ID,
+    WINDOWS_KEY,
+    WINDOWS_MARK,
+    ClosedWindow,
+    WindowsMark,
+    window_key,
+    window_start,
+)
+from tallystick.network.proofs.json_format import absence_to_bytes
+from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
+from tallystick.network.proofs.non_inclusion import (
+    ABSENCE,
+    Absence,
+    AbsenceProof,
+    Neighbour,
+    check_absence,
+    sought,
+)
+from tallystick.network.proofs.receipts import BlockProof
+from tallystick.network.proofs.state_map import StateMap
+from tallystick.network.proofs.state_proof import EMPTY_ROOT
+from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.blocks import Header, Result, genesis_link, link_of
+from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.hashing import leaf_hashes
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import body_id, encode
+from vectors.examples import (
+    EPOCH,
+    HEIGHT,
+    LANE,
+    Network,
+    commit_certificate,
+    example_payments,
+)
+
+FILLERS = 60
+"""The number of filler records in the state, in addition to those that are proven."""
+
+
+class Shown:
+    """A certified state with one closed expiry window that contains `entries`."""
+
+    def __init__(
+        self,
+        network: Network,
+        entries: Sequence[bytes],
+        start_ms: int,
+        oldest_ms: int,
+        fillers: int = FILLERS,
+    ) -> None:
+        self.network = network
+        self.entries = sorted(entries)
+        self.tree = Tree(leaf_hashes(self.entries))
+        self.window = ClosedWindow(self.tree.size, self.tree.root) if entries else None
+        self.start_ms = start_ms
+        self.mark = WindowsMark(1, oldest_ms, oldest_ms, oldest_ms, 0, b"")
+        records = {WINDOWS_KEY: WINDOWS_MARK.encode(self.mark)}
+        if self.window is not None:
+            records[window_key(start_ms)] = CLOSED_WINDOW.encode(self.window)
+        records |= {bytes([number]): b"" for number in range(fillers)}
+        self.state = StateMap()
+        self.state.load(
+            sorted((sha256(key).digest(), state_leaf(key, value)) for key, value in records.items())
+        )
+        self.block = certified(network, self.state.root, oldest_ms)
+
+    def neighbour(self, index: int) -> Neighbour | None:
+        """Return the entry at `index` with its Merkle path, or None if the index is out of
+        range.
+        """
+        if not 0 <= index < len(self.entries):
+            return None
+        return Neighbour(index, self.entries[index], self.tree.path(index))
+
+    def absence(self, transaction: Transaction) -> Absence:
+        """Return the non-inclusion proof that a node would produce for `transaction`."""
+        digest = self.network.digester.digest(transaction)
+        place = sought(transaction.account, transaction.id, digest)
+        at = bisect_left(self.entries, place)
+        key_hashes = (sha256(WINDOWS_KEY).digest(), sha256(window_key(self.start_ms)).digest())
+        mark_proof, window_proof = (self.state.prove(each) for each in key_hashes)
+        before, after = self.neighbour(at - 1), self.neighbour(at)
+        proof = AbsenceProof(
+            self.mark, mark_proof, self.window, window_proof, before, after, self.block
+        )
+        return Absence(1, encode(replace(transaction, witnesses=())), digest, proof)
+
+
+def certified(network: Network, state_root: bytes, time_ms: int) -> BlockProof:
+    """Return a proof for an empty block at height 1 with the given state root."""
+    parent = genesis_link(network.hash, EMPTY_ROOT)
+    history, empty = Log([leaf_hash(parent)]).root(), Tree([]).root
+    header = Header(1, network.chain, LANE, EPOCH, HEIGHT, parent, history, time_ms, 0, empty)
+    result = Result(state_root, empty)
+    certificate = commit_certificate(network, header, link_of(header, result))
+    return BlockProof(header, result, certificate)
+
+
+def lost_transfer(network: Network) -> Transaction:
+    """Return the signed example transfer. Non-inclusion proofs contain it without its
+    signatures.
+    """
+    return example_payments(network)[2]
+
+
+def example_entries(network: Network) -> list[bytes]:
+    """Return five window entries: two that sort before the transfer, including a copy signed by an
+    unrelated key, and three that sort after it.
+    """
+    lost = lost_transfer(network)
+    digest = network.digester.digest(lost)
+    copy = body_id(encode(network.signed(lost, 0x44)))
+    own = lost.account + lost.id + digest + BYTES_ONLY + copy
+    others = [
+        bytes([byte]) * 20 + bytes([byte]) * 32 + bytes([byte]) * 32 + TOOK_ID + bytes([byte]) * 32
+        for byte in (0x00, 0xFD, 0xFE, 0xFF)
+    ]
+    return [own, *others]
+
+
+def shown_of(network: Network, entries: Sequence[bytes], fillers: int = FILLERS) -> Shown:
+    """Return a state in which the window of the transfer's deadline contains `entries` and has just
+    closed.
+    """
+    window_ms = network.genesis.parameters.window_ms
+    start_ms = window_start(lost_transfer(network).valid_until_ms, window_ms)
+    return Shown(network, entries, start_ms, start_ms + window_ms, fillers)
+
+
+def example_absences(network: Network) -> dict[str, Absence]:
+    """Return one valid non-inclusion proof for each position that the missing entry can have in its
+    window.
+    """
+    lost, entries = lost_transfer(network), sorted(example_entries(network))
+    windows = {
+        "between": entries,
+        "first": entries[2:],
+        "last": entries[:2],
+        "alone": entries[:1],
+        "empty": [],
+    }
+    return {name: shown_of(network, held).absence(lost) for name, held in windows.items()}
+
+
+def false_absences(network: Network) -> dict[str, tuple[str, Absence]]:
+    """Return invalid non-inclusion proofs, each with the verification step that must fail."""
+    lost, entries = lost_transfer(network), sorted(example_entries(network))
+    shown, true = shown_of(network, entries), example_absences(network)
+    between, empty = true["between"], true["empty"]
+    below, above = (
+        present(each, "no neighbour") for each in (between.proof.before, between.proof.after)
+    )
+    window = present(between.proof.window, "no window")
+    own = entries[1][:84] + TOOK_ID + body_id(encode(lost))
+    held = shown_of(network, [*entries, own])
+    ordered, at = held.absence(lost), sorted([*entries, own]).index(own)
+    later_ms = shown.start_ms + network.genesis.parameters.window_ms
+    other = replace(lost, valid_until_ms=later_ms)
+
+    def with_proof(absence: Absence, **changes: Any) -> Absence:
+        return replace(absence, proof=replace(absence.proof, **changes))
+
+    return {
+        "a gap between the neighbours": (
+            "absent", with_proof(ordered, before=held.neighbour(at - 1), after=held.neighbour(at + 1))
+        ),
+        "the entry itself as a neighbour": ("absent", ordered),
+        "neighbours swapped": (
+            "absent",
+            with_proof(between, before=between.proof.after, after=between.proof.before),
+        ),
+        "the upper neighbour left out": ("absent", with_proof(between, after=None)),
+        "the lower neighbour left out": ("absent", with_proof(between, before=None)),
+        "no neighbours of a window that has entries": (
+            "absent", with_proof(between, before=None, after=None)
+        ),
+        "neighbours of a window that has none": (
+            "absent", with_proof(empty, before=between.proof.before)
+        ),
+        "an index that is not the neighbour's": (
+            "absent",
+            with_proof(
+                between,
+                before=replace(below, index=0),
+                after=replace(above, index=1),
+            ),
+        ),
+        "a record that is said not to be there": (
+            "window", with_proof(between, window=None, before=None, after=None)
+        ),
+        "another window's record": (
+            "window", with_proof(between, window=ClosedWindow(1, window.root))
+        ),
+        "a window that is not closed yet": ("closed", shown.absence(other)),
+        "another mark": (
+            "closed", with_proof(between, mark=replace(between.proof.mark, oldest_ms=2 * later_ms))
+        ),
+        "the deadline of another transaction": (
+            "identity", replace(between, transaction=encode(replace(other, witnesses=())))
+        ),
+        "a transaction with its signatures": ("transaction", replace(between, transaction=encode(lost))),
+        "a version that is not known": ("transaction", replace(between, version=2)),
+    }  # fmt: skip
+
+
+def absence_vectors(network: Network) -> dict[str, Any]:
+    """Return the encoded non-inclusion proof vectors, and one proof as a JSON file."""
+    verifier = Verifier(network.genesis)
+    true, false = example_absences(network), false_absences(network)
+    for name, absence in true.items():
+        invariant(check_absence(verifier, absence).ok, "an example does not verify", name=name)
+    entries = sorted(example_entries(network))
+    return {
+        "entries": entries,
+        "place": sought(entries[1][:20], entries[1][20:52], entries[1][52:84]),
+        "window_key": window_key(shown_of(network, entries).start_ms),
+        "window": CLOSED_WINDOW.encode(ClosedWindow(len(entries), Tree(leaf_hashes(entries)).root)),
+        "mark": WINDOWS_MARK.encode(true["between"].proof.mark),
+        "verified": {name: ABSENCE.encode(absence) for name, absence in true.items()},
+        "refused": {
+            name: {"step": step, "absence": ABSENCE.encode(absence)}
+            for name, (step, absence) in false.items()
+        },
+        "file": absence_to_bytes(true["between"]).decode(),
+    }

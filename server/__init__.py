@@ -1,0 +1,1 @@
+"""Code that every server process shares: HTTP, authentication, rate limits and lifecycle."""

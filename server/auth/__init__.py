@@ -1,0 +1,1 @@
+"""Authentication and authorisation: bearer tokens, client certificates and identity providers."""

@@ -1,0 +1,1 @@
+"""The HTTPS server, middleware, route tables, error responses and OpenAPI generation."""

@@ -1,0 +1,187 @@
+"""Finds out who sends a request, and whether they may: by a bearer token, or by a client certificate whose key is
+listed. Default: no.
+
+If a token is sent, it alone decides, even beside a good certificate: a bad token is an error, not a fallback. Not
+here: which account belongs to whom (`ledger_reads`; for submissions the core itself refuses).
+"""
+
+import tomllib
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from copy import copy
+from dataclasses import dataclass
+from pathlib import Path
+from types import MappingProxyType
+
+from aiohttp import web
+
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server import bounds
+from tallystick.server.auth.oidc_discovery import FoundKeys
+from tallystick.server.auth.tokens import (
+    Principal,
+    Scope,
+    Tokens,
+    UnknownKey,
+    accounts_of,
+    known_scopes,
+)
+from tallystick.server.http.route import Route
+
+_LOOPBACK = frozenset({"127.0.0.1", "::1"})
+LOCAL_METRICS = Principal("loopback", frozenset({Scope.READ_ALL}), None)
+"""The principal of metrics requests on loopback, if the configuration opens them."""
+
+
+@dataclass(frozen=True, slots=True)
+class CertifiedPrincipal:
+    """A principal known by the key of a client certificate."""
+
+    principal: Principal
+    key_hash: bytes
+    certificate_pem: str
+
+
+def load_principals(path: Path) -> tuple[CertifiedPrincipal, ...]:
+    """Read the list of client certificates, `[[principal]] name, certificate (file beside it), key_hash, scopes,
+    participant?, accounts?`, and return its principals. Raises `ValueError`, which says what is wrong."""
+    try:
+        document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))  # some editors add a mark
+    except ValueError as error:
+        raise ValueError(f"{path}: is not TOML: {error}") from None
+    entries = document.get("principal", [])
+    if not isinstance(entries, list) or len(entries) > bounds.PRINCIPALS_MAX:
+        raise ValueError(f"{path}: wants at most {bounds.PRINCIPALS_MAX} [[principal]] tables")
+    found = [
+        _certified(entry, path.parent, f"{path}: principal {n}") for n, entry in enumerate(entries)
+    ]
+    if len({entry.key_hash for entry in found}) != len(found):
+        raise ValueError(f"{path}: two principals have the same key")
+    return tuple(found)
+
+
+def _certified(entry: Mapping[str, object], folder: Path, where: str) -> CertifiedPrincipal:
+    if unknown := set(entry) - {
+        "name",
+        "certificate",
+        "key_hash",
+        "scopes",
+        "participant",
+        "accounts",
+    }:
+        raise ValueError(f"{where}: unknown field {min(unknown)}")
+    name, scopes, participant = entry.get("name"), entry.get("scopes"), entry.get("participant")
+    if not isinstance(name, str) or not name:
+        raise ValueError(f"{where}: has no name")
+    if not isinstance(scopes, list) or len(known_scopes(scopes)) != len(scopes):
+        raise ValueError(f"{where}: scopes must be of {[scope.value for scope in Scope]}")
+    if participant is not None and not isinstance(participant, int):
+        raise ValueError(f"{where}: participant must be a number")
+    pem = (folder / str(entry.get("certificate"))).read_text()
+    actual = spki_hash(pem.encode())
+    if str(entry.get("key_hash")).lower().removeprefix("0x") != actual.hex():
+        raise ValueError(f"{where}: key_hash is not that of its certificate, {actual.hex()}")
+    bank = None if participant is None else ParticipantId(participant)
+    try:
+        accounts = accounts_of(entry.get("accounts"), known_scopes(scopes))
+    except ValueError as error:
+        raise ValueError(f"{where}: {error}") from None
+    principal = Principal(f"key:{name}", known_scopes(scopes), bank, accounts)
+    return CertifiedPrincipal(principal, actual, pem)
+
+
+class Gate:
+    """Finds the principal of a request, and checks that they may use the route."""
+
+    def __init__(
+        self,
+        tokens: Tokens | None,
+        certified: Mapping[bytes, Principal],
+        metrics_open_on_loopback: bool = False,
+        issuers: Mapping[str, FoundKeys] = MappingProxyType({}),
+    ) -> None:
+        """`certified` holds principals by the hash of their certificate's key; one that is removed from it later is
+        no longer admitted. `issuers`: whom to ask for a key that is not known, by address."""
+        self._issuers = issuers
+        self._tokens = tokens
+        self._certified = certified
+        self._metrics_open = metrics_open_on_loopback
+        self._key_hashes: OrderedDict[bytes, bytes] = OrderedDict()
+        self._grant: Callable[[Principal], Principal] = lambda principal: principal
+
+    def granting(self, grant: Callable[[Principal], Principal]) -> "Gate":
+        """Return a gate that applies `grant` to each authenticated principal before it checks scopes."""
+        gate = copy(self)
+        gate._grant = grant
+        return gate
+
+    def is_subject_of(self, principal: Principal, token: str) -> bool:
+        """Return whether the principal has the same identity provider and subject as `token`, which
+        must come from the server's own configuration."""
+        claimed = None if self._tokens is None else self._tokens.claimed_identity(token)
+        return claimed == (principal.issuer, principal.name)
+
+    async def admitted(self, request: web.Request, route: Route) -> Principal | None:
+        """As `admit`, but an issuer is asked for its keys first if the token names one that is not known here."""
+        try:
+            return self.admit(request, route)
+        except UnknownKey as unknown:
+            issuer = self._issuers.get(unknown.issuer)
+            if issuer is None:
+                raise
+            await issuer.look_again()
+        return self.admit(request, route)
+
+    def admit(self, request: web.Request, route: Route) -> Principal | None:
+        """Return the request's principal, or None on an open route. Raises `Refused` with UNAUTHENTICATED or
+        FORBIDDEN."""
+        if route.scopes is None:
+            return None
+        if route.name == "metrics" and self._metrics_open and request.remote in _LOOPBACK:
+            return LOCAL_METRICS
+        principal = self._grant(self._principal(request))
+        if not route.permits(principal.scopes):
+            wanted = " or ".join(sorted(scope.value for scope in route.scopes))
+            raise Refused(RejectReason.FORBIDDEN, f"This needs the scope {wanted}.")
+        return principal
+
+    def _principal(self, request: web.Request) -> Principal:
+        headers = request.headers.getall("Authorization", [])
+        if len(headers) > 1:
+            raise Refused(
+                RejectReason.UNAUTHENTICATED, "More than one Authorization header was sent."
+            )
+        if headers:
+            kind, _, token = headers[0].partition(" ")
+            if kind.lower() != "bearer" or self._tokens is None:
+                raise Refused(RejectReason.UNAUTHENTICATED, "Only bearer tokens are taken here.")
+            return self._tokens.principal(token.strip(), _peer_certificate(request))
+        der = _peer_certificate(request)
+        principal = None if der is None else self._certified.get(self._key_hash(der))
+        if principal is None:
+            raise Refused(
+                RejectReason.UNAUTHENTICATED, "Send a bearer token or a listed client certificate."
+            )
+        return principal
+
+    def _key_hash(self, der: bytes) -> bytes:
+        known = self._key_hashes.get(der)
+        if known is None:
+            known = self._key_hashes[der] = spki_hash(der)
+            if len(self._key_hashes) > bounds.CERTIFICATE_CACHE_MAX:
+                self._key_hashes.popitem(last=False)
+        return known
+
+
+def _peer_certificate(request: web.Request) -> bytes | None:
+    """Return the client certificate that the TLS layer verified, in DER; None if the client sent none."""
+    if request.transport is None:
+        return None
+    connection = request.transport.get_extra_info("ssl_object")
+    if connection is None:
+        return None
+    der: bytes | None = connection.getpeercert(binary_form=True)
+    return der

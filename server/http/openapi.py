@@ -1,0 +1,200 @@
+"""Generates the OpenAPI 3.1 document from the route table and the pydantic models, so that it always matches both."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from pydantic import BaseModel
+from pydantic.json_schema import JsonSchemaMode, models_json_schema
+
+from tallystick.node.api import schemas
+from tallystick.server.http import request_ids
+from tallystick.server.http.error_responses import CONTENT_TYPE, status_of
+from tallystick.server.http.route import Route
+
+_REF = "#/components/schemas/{model}"
+_PATH_PATTERNS = {
+    "account": "^(0x)?[0-9a-fA-F]{40}$",
+    "address": "^(0x)?[0-9a-fA-F]{40}$",
+    "id": "^(0x)?[0-9a-fA-F]{64}$",
+    "height": "^[0-9]{1,18}$",
+    "bank": "^[0-9]{1,10}$",
+}
+_QUERY_PATTERNS = {
+    "name": r"^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members)$",
+    "digest": _PATH_PATTERNS["id"],
+    "body_id": _PATH_PATTERNS["id"],
+    "valid_until_ms": "^[0-9]{1,16}$",
+    "read": "^(local|quorum)$",
+    "form": "^(document|note)$",
+    "receipts": "^yes$",
+    "batches": "^(each|once)$",
+    "from": "^[0-9]{1,18}$",
+    "to": "^[0-9]{1,18}$",
+    "wait_ms": "^[0-9]{1,18}$",
+    "level": "^[0-9]{1,5}$",
+    "opened": "^[0-9]{1,13}-[0-9]{1,7}$",
+}
+
+
+REQUEST_ID: Final = {
+    "name": request_ids.HEADER,
+    "in": "header",
+    "required": False,
+    "description": "Names the request in the node's log and in the answer's header; else the node names it.",
+    "schema": {"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"},
+}
+_OF_A_BODY = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
+"""Refusals that only requests with a body can get."""
+
+
+@dataclass(frozen=True, slots=True)
+class About:
+    """Title and description of a server, and the patterns of its parameters."""
+
+    title: str
+    description: str
+    path: Mapping[str, str]
+    query: Mapping[str, str]
+    headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
+
+
+NODE: Final = About(
+    "Tallystick node",
+    "Settlement between banks; every outcome has a receipt that is verified offline.",
+    _PATH_PATTERNS,
+    _QUERY_PATTERNS,
+)
+
+
+def openapi_document(routes: Sequence[Route], version: str, about: About = NODE) -> dict[str, Any]:
+    """Return the whole document for these routes."""
+    paths: dict[str, dict[str, Any]] = {}
+    for route in routes:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, about)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": about.title,
+            "version": version,
+            "description": about.description,
+        },
+        "paths": paths,
+        "components": {
+            "schemas": _schemas(routes),
+            "securitySchemes": {
+                "bearer": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
+                "certificate": {"type": "mutualTLS"},
+            },
+        },
+    }
+
+
+def _operation(route: Route, about: About) -> dict[str, Any]:
+    operation: dict[str, Any] = {
+        "operationId": route.name,
+        "summary": route.summary,
+        "parameters": _parameters(route, about),
+        "responses": _responses(route),
+    }
+    if route.scopes is None:
+        operation["security"] = []
+    else:
+        names = " or ".join(sorted(scope.value for scope in route.scopes))
+        payer = ", or submit and read:accounts for payments of the token's accounts"
+        operation["description"] = f"Needs the scope {names}{payer * route.for_payer}."
+        operation["security"] = [{"bearer": []}, {"certificate": []}]
+    if route.request is not None:
+        operation["requestBody"] = {
+            "required": True,
+            "content": {
+                "application/json": {"schema": _ref(route.request)},
+                "application/msgpack": {
+                    "schema": {
+                        "type": "string",
+                        "format": "binary",
+                        "description": "msgpack [wait 1..3, timeout_ms, [transaction bytes, ...]]",
+                    }
+                },
+            },
+        }
+    return operation
+
+
+def _parameters(route: Route, about: About) -> list[dict[str, Any]]:
+    in_path = [
+        {
+            "name": name,
+            "in": "path",
+            "required": True,
+            "schema": {"type": "string", "pattern": about.path[name]},
+        }
+        for name in re.findall(r"\{(\w+)\}", route.path)
+    ]
+    in_query = [
+        {
+            "name": name,
+            "in": "query",
+            "required": False,
+            "description": meaning,
+            "schema": {"type": "string", "pattern": about.query[name]},
+        }
+        for name, meaning in route.query
+    ]
+    return [*in_path, *in_query, *map(dict, about.headers)]
+
+
+def _responses(route: Route) -> dict[str, Any]:
+    good = {"description": "Done.", "content": {kind: _good(route, kind) for kind in route.kinds}}
+    codes: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}
+    for reason in dict.fromkeys(route.possible_refusals()):
+        codes.setdefault(status_of(reason), []).append(reason.code)
+    if route.request is not None:
+        codes |= _OF_A_BODY
+    responses: dict[str, Any] = {"200": good}
+    for status, each in sorted(codes.items()):
+        responses[str(status)] = {
+            "description": ", ".join(each),
+            "content": {CONTENT_TYPE: {"schema": _ref(schemas.Problem)}},
+        }
+    if route.name == "readyz":
+        responses["503"]["description"] = "Not ready, or UNAVAILABLE"
+        responses["503"]["content"] |= good["content"]
+    return responses
+
+
+def _good(route: Route, kind: str) -> dict[str, Any]:
+    """Return the schema of a successful answer with this content type."""
+    if kind == "application/json":
+        if route.name == "submit":
+            short = _ref(schemas.ShortTransactionsResponse)
+            return {"schema": {"anyOf": [_ref(schemas.TransactionsResponse), short]}}
+        return {"schema": {"type": "object"} if route.response is None else _ref(route.response)}
+    schema = {"type": "string"}
+    if kind == "application/msgpack":
+        schema |= {
+            "format": "binary",
+            "description": "msgpack [[state 0..4, body id, reason number, height, index], ...], [bundle, ...]",
+        }
+    elif kind == "application/octet-stream":
+        schema["format"] = "binary"
+    return {"schema": schema}
+
+
+def _schemas(routes: Sequence[Route]) -> dict[str, Any]:
+    models: list[tuple[type[BaseModel], JsonSchemaMode]] = [(schemas.Problem, "serialization")]
+    for route in routes:
+        if route.request is not None:
+            models.append((route.request, "validation"))
+        if route.response is not None:
+            models.append((route.response, "serialization"))
+        if route.name == "submit":
+            models.append((schemas.ShortTransactionsResponse, "serialization"))
+    _, definitions = models_json_schema(models, ref_template=_REF)
+    found: dict[str, Any] = definitions["$defs"]
+    return found
+
+
+def _ref(model: type[BaseModel]) -> dict[str, str]:
+    return {"$ref": _REF.format(model=model.__name__)}

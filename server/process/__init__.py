@@ -1,0 +1,1 @@
+"""Process lifecycle: start-up and shutdown, logging, metrics and systemd integration."""

@@ -1,0 +1,160 @@
+"""Warns about expiring certificates and tokens, through a metric and through log entries 90, 30 and
+7 days in advance.
+
+Nodes, wallets and the books service authenticate each other by key and ignore certificate dates,
+but browsers, proxies and Prometheus enforce them. An expired token is rejected everywhere.
+`node.api.credential_expiry` and `services.books.api.credential_expiry` list the files that each server uses.
+"""
+
+import asyncio
+import base64
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+from cryptography import x509
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+DAY_S: Final = 86_400
+TOLD_DAYS: Final = (90, 30, 7, 0)
+"""Days before expiry at which a warning is logged; 0 means expired. Some banks need weeks to obtain
+a CA-issued certificate.
+"""
+LOOK_S: Final = 600.0
+"""Interval between file checks. The alert for a renewed credential clears within this time."""
+FILE_BYTES_MAX: Final = 64 * 1024
+
+log = structlog.get_logger("expiry")
+
+
+class Kind(StrEnum):
+    """The type of credential that expires."""
+
+    CERTIFICATE = "certificate"
+    """The certificate of this server or of another server."""
+    CLIENT = "client certificate"
+    """The certificate of a client that may connect to this server."""
+    TOKEN = "token"  # noqa: S105  # a word
+    """An access token that this server presents to other servers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """A credential and its expiry time, in seconds since the Unix epoch."""
+
+    kind: Kind
+    name: str
+    """The credential's owner."""
+    at_s: int
+
+    def words(self, now_s: float) -> str:
+        """Return a description such as "the certificate of bank-a expires in 29 days"."""
+        left_s = self.at_s - now_s
+        if left_s <= 0:
+            return f"the {self.kind} of {self.name} has expired"
+        days = int(left_s // DAY_S)
+        return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
+
+    def told(self, now_s: float) -> int:
+        """Return how many of the warning thresholds in `TOLD_DAYS` have been reached."""
+        return sum(1 for days in TOLD_DAYS if self.at_s - now_s <= days * DAY_S)
+
+
+def certificate_end(pem: bytes) -> int:
+    """Return the expiry time of a PEM certificate as a Unix timestamp. Raises `ValueError` if the
+    certificate is invalid.
+    """
+    return int(x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp())
+
+
+def token_end(token: bytes) -> int:
+    """Return a JWT's `exp` claim without verifying the signature, which is the recipient's job.
+    Raises `ValueError` if the claim is missing.
+    """
+    parts = token.strip().split(b".")
+    if len(parts) != 3:
+        raise ValueError("token is not a JWT")
+    claims = msgspec.json.decode(base64.urlsafe_b64decode(parts[1] + b"=="))
+    end = claims.get("exp") if isinstance(claims, dict) else None
+    if not isinstance(end, int | float) or isinstance(end, bool):
+        raise ValueError("token has no valid exp claim")
+    return int(end)
+
+
+def expiry_of(
+    kind: Kind, name: str, path: Path, read: Callable[[bytes], int] | None = None
+) -> Iterator[Expiry]:
+    """Yield the expiry of the credential in a file, or nothing if the file is unreadable or
+    invalid.
+
+    The code that uses the file reports such errors. `read` overrides the default parser for `kind`.
+    """
+    read = read or (token_end if kind is Kind.TOKEN else certificate_end)
+    try:
+        with path.open("rb") as file:
+            yield Expiry(kind, name, read(file.read(FILE_BYTES_MAX)))
+    except (OSError, ValueError, OverflowError):  # msgspec's and binascii's errors are ValueErrors
+        return
+
+
+class Expiring(Collector):
+    """Periodically checks a server's certificates and tokens, and exports their expiry times to
+    Prometheus.
+    """
+
+    def __init__(
+        self, find: Callable[[], Iterable[Expiry]], now_s: Callable[[], float] = time.time
+    ) -> None:
+        """Create the monitor. `find` reads the credential files and is called on a worker
+        thread.
+        """
+        self._find = find
+        self._now_s = now_s
+        self._found: tuple[Expiry, ...] = ()
+        self._told: dict[tuple[Kind, str], int] = {}
+
+    def look(self) -> None:
+        """Read the credential files, and log a warning for each credential that has crossed a new
+        threshold.
+        """
+        self._found = tuple(self._find())
+        now_s, told = self._now_s(), {}
+        for each in self._found:
+            key, reached = (each.kind, each.name), each.told(now_s)
+            told[key] = reached
+            if reached > self._told.get(key, 0):
+                log.warning("expires", what=each.words(now_s), at=each.at_s)
+        self._told = told
+
+    async def watch(self) -> None:
+        """Check the credentials periodically until cancelled."""
+        while True:
+            try:
+                await asyncio.to_thread(self.look)
+            except Exception:  # one malformed file must not stop future checks
+                log.exception("expiry not looked at")
+            await asyncio.sleep(LOOK_S)
+
+    def describe(self) -> Iterator[GaugeMetricFamily]:
+        """Return nothing, because no file has been read when this is registered."""
+        return iter(())
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        family = GaugeMetricFamily(
+            "tallystick_expires_seconds",
+            "Expiry time of a certificate or token, as a Unix timestamp.",
+            labels=["kind", "name"],
+        )
+        ends: dict[tuple[str, str], int] = {}
+        for each in self._found:
+            key = each.kind.value, each.name
+            ends[key] = min(each.at_s, ends.get(key, each.at_s))
+        for labels, at_s in ends.items():
+            family.add_metric(labels, at_s)
+        yield family

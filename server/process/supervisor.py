@@ -1,0 +1,256 @@
+"""Process lifecycle of a node: starts its components in order, stops them in reverse order and
+returns the exit code.
+
+SIGTERM or SIGINT triggers a graceful shutdown, and a second signal kills the process. SIGHUP
+reloads the configuration, or shuts down gracefully if the controlling terminal has closed.
+
+A halt also stops the components, to keep durable state intact, and exits with `EXIT_HALTED` so that
+the node is not restarted automatically. A failed background task causes the same shutdown with an
+exit code that allows an immediate restart.
+"""
+
+import asyncio
+import contextlib
+import gc
+import os
+import resource
+import signal
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from queue import SimpleQueue
+from typing import Any, Final, Protocol
+
+import structlog
+import uvloop
+
+from tallystick.common.background_tasks import DIED
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.process.huge_pages import use_large_pages
+from tallystick.server.process.sd_notify import tell
+
+EXIT_OK: Final = 0
+EXIT_DIED: Final = 1
+"""Exit code for a failed background task. No safety guarantee was violated, so the node can be
+restarted.
+"""
+EXIT_HALTED: Final = 70
+"""Exit code after a halt (EX_SOFTWARE in sysexits.h). Read the diagnostic bundle before restarting
+the node.
+"""
+
+STOP_SECONDS_MAX: Final = 10.0
+"""Timeout for stopping one component. A disk that takes longer is assumed to have failed."""
+
+GC_THRESHOLDS: Final = (50_000, 20, 100)
+"""Garbage collector thresholds, tuned for a node that allocates millions of objects but creates
+almost no cycles. The measured effect on the benchmark's CPU ratio is 0.13.
+"""
+
+END_SECONDS_MAX: Final = 60.0
+"""Time from the start of shutdown until the process is killed. It is enough for all components and
+30 seconds less than service managers allow. This limit is needed because a hung disk can block the
+event loop and all its timeouts.
+"""
+
+OPEN_FILES_WANTED: Final = 16_384
+"""Target limit on open files, enough for 1,024 clients, several times as many unauthenticated
+handshakes in five seconds, and 1,000 LevelDB tables. At the usual limit of 1,024, idle connections
+could use up the descriptors that the database needs for its next log, and the node would halt.
+"""
+
+
+class _Process:
+    """State shared by `Supervisor` and `run_process` in a process that runs a single node."""
+
+    ending: SimpleQueue[int | None] | None = None
+    """Receives the exit code when shutdown starts, which starts the watchdog thread's countdown."""
+
+
+_log = structlog.get_logger("supervisor")
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A node component with its start and stop functions."""
+
+    name: str
+    start: Callable[[], Awaitable[None]]
+    stop: Callable[[], Awaitable[None]]
+
+
+class Supervisor:
+    """Runs a node's components until a signal arrives or the node halts."""
+
+    def __init__(
+        self,
+        parts: Sequence[Part],
+        wait_halted: Callable[[], Awaitable[str]],
+        reread: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Create the supervisor. `wait_halted` returns the reason once the node has halted
+        (`Driver.wait_halted`), and `reread` is called on SIGHUP.
+        """
+        self._parts = tuple(parts)
+        self._wait_halted = wait_halted
+        self._reread = reread
+        self._has_died = False
+        self._stop_asked = asyncio.Event()
+
+    def ask_to_stop(self) -> None:
+        """Request a graceful shutdown. Called on SIGTERM."""
+        self._stop_asked.set()
+
+    async def run(self, ready: Callable[[], None] = lambda: None) -> int:
+        """Start the components, call `ready`, wait for shutdown and return the exit code. If a
+        component fails to start, stop the earlier ones and re-raise its error.
+        """
+        started: list[Part] = []
+        asyncio.get_running_loop().set_exception_handler(self._on_error)
+        try:
+            for part in self._parts:
+                await part.start()
+                started.append(part)
+                _log.info("started", part=part.name)
+            with self._signals():  # immediately, because the API is already serving
+                tune_collector()
+                _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
+                ready()
+                tell("READY=1")
+                code = await self._until_the_end()
+                tell("STOPPING=1")
+                if _Process.ending is not None:
+                    _Process.ending.put(code)
+                return code
+        finally:
+            for part in reversed(started):
+                await _stop(part)
+
+    async def _until_the_end(self) -> int:
+        halted = asyncio.ensure_future(self._wait_halted())
+        asked = asyncio.ensure_future(self._stop_asked.wait())
+        try:
+            await asyncio.wait((halted, asked), return_when=asyncio.FIRST_COMPLETED)
+            if halted.done():
+                return EXIT_HALTED
+            return EXIT_DIED if self._has_died else EXIT_OK
+        finally:
+            halted.cancel()
+            asked.cancel()
+
+    def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """Handle an uncaught event loop error. A failed background task shuts the node down."""
+        if DIED not in context:
+            loop.default_exception_handler(context)
+            return
+        error = context["exception"]
+        if isinstance(error, OperationalError):
+            _log.critical("the node cannot go on", why=str(error))
+        else:
+            _log.critical("a part has died", task=context[DIED], exc_info=error)
+        self._has_died = True
+        self.ask_to_stop()
+
+    @contextlib.contextmanager
+    def _signals(self) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        numbers = (signal.SIGTERM, signal.SIGINT)
+        terminals = [number for number in (0, 1, 2) if os.isatty(number)]
+
+        def hung_up() -> None:
+            if terminals and not any(map(os.isatty, terminals)):
+                asked(signal.SIGHUP)
+            else:
+                self._reread()
+
+        def asked(number: signal.Signals) -> None:
+            _log.info("stopping", signal=number.name)
+            for each in numbers:
+                loop.remove_signal_handler(each)  # a second signal kills
+            self.ask_to_stop()
+
+        for number in numbers:
+            loop.add_signal_handler(number, asked, number)
+        loop.add_signal_handler(signal.SIGHUP, hung_up)
+        try:
+            yield
+        finally:
+            for number in (*numbers, signal.SIGHUP):
+                loop.remove_signal_handler(number)
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)  # must not interrupt the shutdown
+
+
+class Runnable(Protocol):
+    """An object that runs for the lifetime of the process: a `Supervisor` or an assembled node that
+    wraps one.
+    """
+
+    async def run(self, ready: Callable[[], None]) -> int: ...
+
+
+def run_process(
+    build: Callable[[], Awaitable[Runnable]],
+    ready: Callable[[], None],
+    end_seconds_max: float = END_SECONDS_MAX,
+) -> int:
+    """Build a node, run it on uvloop and return its exit code. The process is killed if shutdown
+    takes longer than `end_seconds_max`.
+    """
+
+    ending = _Process.ending = SimpleQueue[int | None]()
+
+    def end_anyway() -> None:
+        code = ending.get()
+        if code is None:
+            return  # the node never ran
+        time.sleep(end_seconds_max)
+        os._exit(code or EXIT_DIED)
+
+    threading.Thread(target=end_anyway, name="end", daemon=True).start()
+
+    raise_open_files()
+    if not any(map(os.isatty, (0, 1, 2))):
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # startup reads the configuration anyway
+
+    async def live() -> int:
+        node = await build()
+        return await node.run(ready)
+
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(live())
+    except BaseException:
+        _Process.ending = None
+        ending.put(None)
+        raise
+
+
+def raise_open_files() -> None:
+    """Raise the open file limit to `OPEN_FILES_WANTED`, or to the hard limit if that is lower."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_WANTED:
+        return
+    allowed = OPEN_FILES_WANTED
+    if hard != resource.RLIM_INFINITY and hard < allowed:
+        allowed = hard
+        _log.warning("few open files", allowed=hard, wanted=OPEN_FILES_WANTED)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+
+
+def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
+    """Exclude all existing objects from garbage collection and set the collector's thresholds. The
+    defaults make collections rare.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(*thresholds)
+
+
+async def _stop(part: Part) -> None:
+    try:
+        async with asyncio.timeout(STOP_SECONDS_MAX):
+            await part.stop()
+        _log.info("stopped", part=part.name)
+    except Exception as error:  # noqa: BLE001  # the parts below must still be stopped
+        _log.error("did not stop", part=part.name, error=f"{type(error).__name__}: {error}")

@@ -1,0 +1,1 @@
+"""Request rate limits, counted in one process or shared through Redis."""

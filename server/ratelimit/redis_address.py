@@ -1,0 +1,132 @@
+"""Where a Redis is, from the URL in a configuration: `redis://HOST:PORT/DB`, or `rediss://` under TLS.
+
+Secrets stand in files that the URL names: `?password_file=FILE&ca_file=FILE&cert_file=FILE&key_file=FILE`, relative to the configuration.
+No sentence repeats the URL, which may have a password of its own.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from tallystick.common.install_hint import pip_install
+from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from redis import Redis
+
+ANSWER_S: Final = 0.05
+"""How long anybody waits for Redis: its answers take a fraction of a millisecond."""
+CONNECT_S: Final = 0.25
+"""The same for a new connection, with its TLS handshake."""
+
+
+def _need() -> str:
+    return f"Redis needs a package that is not installed: {pip_install('cache')}"
+
+
+_FILES: Final = ("password_file", "ca_file", "cert_file", "key_file")
+
+
+@dataclass(frozen=True, slots=True)
+class RedisAddress:
+    """One Redis, and how to speak to it."""
+
+    host: str
+    port: int
+    database: int
+    tls: bool
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    files: Mapping[str, Path] = field(default_factory=dict)
+
+    def client(self, answer_s: float = ANSWER_S, connect_s: float = CONNECT_S) -> "Redis":
+        """Return a client that waits `connect_s` for a connection and `answer_s` for an answer, and tries nothing twice.
+
+        `OperationalError` if a file or the package is missing."""
+        try:
+            from redis import Redis
+            from redis.backoff import NoBackoff
+            from redis.retry import Retry
+        except ImportError:
+            raise OperationalError(_need()) from None
+        options: dict[str, Any] = {}
+        if self.tls:
+            options = {
+                "ssl": True,
+                "ssl_ca_certs": self._path("ca_file"),
+                "ssl_certfile": self._path("cert_file"),
+                "ssl_keyfile": self._path("key_file"),
+            }
+        return Redis(
+            host=self.host,
+            port=self.port,
+            db=self.database,
+            username=self.user,
+            password=self._password(),
+            socket_timeout=answer_s,
+            socket_connect_timeout=connect_s,
+            retry=Retry(NoBackoff(), 0),
+            protocol=2,
+            **options,
+        )
+
+    def _path(self, name: str) -> str | None:
+        path = self.files.get(name)
+        if path is not None and not path.is_file():
+            raise OperationalError(f"Redis: {name}: there is no file {path}")
+        return None if path is None else str(path)
+
+    def _password(self) -> str | None:
+        path = self.files.get("password_file")
+        if path is None:
+            return self.password
+        try:
+            return path.read_text().strip()
+        except (OSError, UnicodeDecodeError) as error:
+            why = getattr(error, "strerror", None) or "it is not text"
+            raise OperationalError(f"Redis: password_file: {path}: {why}") from None
+
+
+def redis_address(url: str, folder: Path) -> RedisAddress:
+    """Read a URL; its files are relative to `folder`. `OperationalError` says what is wrong with it."""
+    try:
+        parts = urlsplit(url.strip())
+        port, database = parts.port or 6379, int(parts.path.strip("/") or 0)
+        query = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
+    except ValueError:
+        raise OperationalError(_FORM) from None
+    if parts.scheme not in ("redis", "rediss") or not parts.hostname or database < 0:
+        raise OperationalError(_FORM)
+    for name, value in query:
+        if name not in _FILES or not value:
+            raise OperationalError(f"a Redis URL may name {', '.join(_FILES)}, not {name[:40]!r}")
+    files = {name: folder / value for name, value in query}
+    tls = parts.scheme == "rediss"
+    if not tls and set(files) - {"password_file"}:
+        raise OperationalError("certificates are for rediss://, which is Redis under TLS")
+    return RedisAddress(
+        host=parts.hostname,
+        port=port,
+        database=database,
+        tls=tls,
+        user=unquote(parts.username) if parts.username else None,
+        password=unquote(parts.password) if parts.password else None,
+        files=files,
+    )
+
+
+def redis_faults() -> tuple[type[Exception], ...]:
+    """Return what a client may raise when its server is down, slow, full, read-only, or no Redis at all."""
+    from redis.exceptions import RedisError
+
+    return RedisError, OSError, ValueError
+
+
+def fault_words(error: Exception) -> str:
+    """Return the kind of error and its first line, which Redis words without any entry."""
+    return f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
+
+
+_FORM: Final = "the address of Redis is redis://HOST:PORT/DB, or rediss:// under TLS"

@@ -1,0 +1,78 @@
+"""The settings of limits that gateways may share, as node.toml and books.toml have them alike: `limits_store`, `bank_requests_per_s`,
+`route_requests_per_s`."""
+
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Protocol
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.ratelimit.quotas import RequestRules
+from tallystick.server.ratelimit.redis_address import redis_address
+from tallystick.server.ratelimit.redis_quotas import Leases, RedisCounter, sharing_gauge
+
+PER_S_MAX: Final = 1_000_000
+
+
+class LimitSettings(Protocol):
+    """What node.toml and books.toml have alike."""
+
+    @property
+    def limits_store(self) -> str: ...
+
+    @property
+    def bank_requests_per_s(self) -> int: ...
+
+    @property
+    def route_requests_per_s(self) -> str: ...
+
+
+def limits_of(
+    settings: LimitSettings,
+    folder: Path,
+    chain: int,
+    known: Collection[str] = (),
+    registry: CollectorRegistry | None = None,
+) -> "Limits":
+    """Return the limits of one gateway. `folder`: what files are relative to; `known`: names of its routes, empty: any name is taken;
+    `registry`: where its metrics show whether limits are shared.
+    `OperationalError` names the setting that is wrong."""
+    routes = routes_in(settings.route_requests_per_s)
+    if known and (strange := sorted(routes.keys() - set(known))):
+        raise OperationalError(
+            f"route_requests_per_s: there is no route {strange[0]!r} here, only {', '.join(sorted(known))}"
+        )
+    rules = RequestRules(settings.bank_requests_per_s, routes)
+    if not settings.limits_store:
+        return Limits(rules, None)
+    try:
+        counter = RedisCounter(redis_address(settings.limits_store, folder), str(chain))
+    except OperationalError as error:
+        raise OperationalError(f"limits_store: {error}") from None
+    if registry is not None:
+        sharing_gauge(registry).set_function(lambda: counter.is_there)
+    return Limits(rules, Leases(counter, time.monotonic))
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """What `Quotas` takes beside the quotas of each principal."""
+
+    rules: RequestRules
+    leases: Leases | None
+
+
+def routes_in(text: str) -> Mapping[str, int]:
+    """Read `statement=5, history=100`."""
+    found: dict[str, int] = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        route, _, number = (word.strip() for word in part.partition("="))
+        if not route or not number.isdecimal() or not 1 <= int(number) <= PER_S_MAX:
+            raise OperationalError(
+                f"route_requests_per_s: {part!r} is not ROUTE=REQUESTS, such as statement=5"
+            )
+        found[route] = int(number)
+    return found

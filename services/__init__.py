@@ -1,0 +1,1 @@
+"""Optional processes that a bank runs alongside its node: indexer, gateway, fraud and relay."""

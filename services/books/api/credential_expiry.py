@@ -1,0 +1,14 @@
+"""Which files of the books expire: their own certificate, the token by which they read blocks, the nodes' and clients' certificates."""
+
+from collections.abc import Iterator
+
+from tallystick.node.api.credential_expiry import expiring_clients
+from tallystick.server.process.credential_expiry import Expiry, Kind, expiry_of
+from tallystick.services.books.config import BooksConfig
+
+
+def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
+    """Yield when each of them ends."""
+    yield from expiry_of(Kind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from expiry_of(Kind.TOKEN, config.name, config.token)
+    yield from expiring_clients(config.principals)

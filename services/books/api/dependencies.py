@@ -1,0 +1,90 @@
+"""What the handlers of the books' interface share: the database, the clock, the settings."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Concatenate, ParamSpec, TypeVar
+from zoneinfo import ZoneInfo
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.services.books.api import bounds
+from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.query_parameters import min_height
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.queries.name_lookup import UnknownAccount
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.time_zones import UTC
+from tallystick.services.books.visibility import Viewer
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class BooksParts:
+    """One server's parts; handlers find them under `BOOKS`."""
+
+    books: Books
+    watch: Watch
+    name: str = "books"
+    zone: ZoneInfo = UTC
+    """The network's time zone: days begin at midnight there."""
+    registry: CollectorRegistry = field(default_factory=CollectorRegistry)
+    now_ms: Callable[[], int] = _now_ms
+    ready_lag_ms: int = 10_000
+    """Age of the newest block up to which the books count as caught up."""
+    quiet_s: float = bounds.STREAM_QUIET_S
+    """Seconds between two signs of life on a quiet stream."""
+    version: str = "0"
+    webhooks: tuple[str, ...] = ()
+    """Hosts that webhooks may go to; with none, no webhook can be added."""
+
+
+BOOKS: web.AppKey[BooksParts] = web.AppKey("books", BooksParts)
+
+
+def viewer_in(request: web.Request) -> Viewer:
+    """Return who sent the request, and so what it may see."""
+    return viewer_of(request[PRINCIPAL])
+
+
+async def ask(
+    request: web.Request,
+    work: Callable[Concatenate[Look, P], T],
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> T:
+    """Return `work(look, …)`, read from one state of the books. It is at least as new as the `min_height` of the request."""
+    parts, least = request.app[BOOKS], min_height(request)
+    with unknown_while_behind(parts, least):
+        return await parts.watch.ask(least, work, *args, **kwargs)
+
+
+@contextmanager
+def unknown_while_behind(parts: BooksParts, least: int) -> Iterator[None]:
+    """Turn `UnknownAccount` into the retryable NOT_READY while the books service is behind.
+
+    It is behind if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`. A block
+    that it has not indexed may have opened the account.
+    """
+    try:
+        yield
+    except UnknownAccount as unknown:
+        height, age_ms = unknown.as_of.height, parts.now_ms() - unknown.as_of.time_ms
+        if height >= max(1, least) and age_ms <= parts.ready_lag_ms:
+            raise
+        raise Refused(
+            RejectReason.NOT_READY,
+            f"The books service is behind (at block {height}) and does not know this account yet."
+            " Try again in a moment.",
+        ) from None

@@ -1,0 +1,76 @@
+"""What streams and webhooks tell: one event for each side of a payment, in ledger order, from any place on."""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from tallystick.network.proofs.json_format import receipt_to_document
+from tallystick.services.books.api import bounds
+from tallystick.services.books.api.serializers import event_document, json_text
+from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.queries import LIMIT_MAX, Wanted, entries, history
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.receipt_redaction import redacted
+from tallystick.services.books.unknown_entries import UnknownStatus
+from tallystick.services.books.view_models import Line, Page
+from tallystick.services.books.visibility import Viewer
+
+
+def events_after(
+    look: Look, viewer: Viewer, account: bytes | None, after: Place, limit: int = LIMIT_MAX
+) -> Page[Line]:
+    """Return what happened after the place `after`, oldest first: in one account, or with `account` None in all accounts of the viewer.
+
+    `page.next` is None if there is nothing more up to `page.as_of`. A page never ends between two sides of one payment.
+    """
+    wanted = Wanted(after=after, newest_first=False, limit=limit)
+    if account is None:
+        return entries(look, viewer, wanted)
+    return history(look, viewer, account, wanted)
+
+
+@dataclass(frozen=True, slots=True)
+class Told:
+    """One page of events as the bytes that a stream sends."""
+
+    text: bytes
+    place: Place
+    """The stream goes on after this place."""
+    level: int | None
+    """The newest height if the page reaches it; None if there is more to send."""
+
+
+@dataclass(frozen=True, slots=True)
+class Followed:
+    """What one stream is about."""
+
+    viewer: Viewer
+    account: bytes | None
+    """None: all accounts of the viewer."""
+    receipts: bool
+
+    def concerns(self, accounts: frozenset[bytes]) -> bool:
+        """Return whether the stream has to tell of changes in any of these accounts."""
+        own = self.viewer.accounts if self.account is None else {self.account}
+        return not own.isdisjoint(accounts) if own else bool(accounts)
+
+
+def told(look: Look, about: Followed, after: Place) -> Told:
+    """Return the next page of events. If one payment has several, only the last has the `id:`, so a client that resumes misses none."""
+    limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
+    page = events_after(look, about.viewer, about.account, after, limit)
+    receipts, lines, parts = Receipts(look.connection), page.lines, list[str]()
+    for number, line in enumerate(lines, start=1):
+        if number == len(lines) or lines[number].place != line.place:
+            parts.append(f"id: {line.place}\n")
+        text = json_text(event_document(line))
+        is_wanted = about.receipts and line.status is not UnknownStatus.UNKNOWN
+        receipt = redacted(look, about.viewer, receipts.at(line.place)) if is_wanted else None
+        if receipt is not None:
+            document = receipt_to_document(receipt)
+            text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
+        parts.append(f"data: {text}\n\n")
+    place = page.next or Place(page.as_of.height, INDEX_MAX)
+    level = page.as_of.height if page.next is None else None
+    return Told("".join(parts).encode(), max(after, place), level)

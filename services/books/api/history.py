@@ -1,0 +1,152 @@
+"""Accounts, histories, searches and single payments: one page and one snapshot each."""
+
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.services.books import queries, view_models
+from tallystick.services.books.api import schemas, serializers
+from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.etag_responses import answer
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    account_from,
+    height_from,
+    moment_from,
+    number_from,
+    query_of,
+    wanted_from,
+)
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.visibility import Viewer
+
+PAGED: Final = frozenset({"after", "before", "order", "limit"})
+FILTERS: Final = frozenset(
+    {"asset", "other", "amount_min", "amount_max", "since", "until", "status", "reason", "id"}
+)
+_SEARCHED: Final = PAGED | FILTERS | {MIN_HEIGHT}
+_ACCOUNTS_LIMIT: Final = 50
+
+
+async def accounts(request: web.Request) -> web.Response:
+    """Route `accounts`."""
+    query = query_of(request, frozenset({"bank", "after", "limit", MIN_HEIGHT}))
+    bank = number_from(query["bank"], "bank") if "bank" in query else None
+    after = account_from(query["after"], "after") if "after" in query else None
+    limit = number_from(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
+    if not 1 <= limit <= queries.LIMIT_MAX:
+        raise Refused(RejectReason.BAD_REQUEST, f"limit is 1 to {queries.LIMIT_MAX}.")
+
+    def found(
+        look: Look, viewer: Viewer
+    ) -> tuple[tuple[view_models.KnownAccount, ...], view_models.AsOf]:
+        return queries.accounts_of(look, viewer, bank, after, limit), look.as_of
+
+    known, as_of = await ask(request, found, viewer_in(request))
+    model = schemas.Accounts.model_construct(
+        accounts=[
+            schemas.Account(
+                account=each.account.hex(),
+                participant=each.participant,
+                bank=each.bank,
+                serial=each.serial,
+                tier=each.tier,
+            )
+            for each in known
+        ],
+        next=known[-1].account.hex() if len(known) == limit else None,
+    )
+    return answer(request, model, as_of)
+
+
+async def balances(request: web.Request) -> web.Response:
+    """Route `balances`: now, or after the last block at or before a height or a time."""
+    account, zone = path_bytes(request, "account", 20), request.app[BOOKS].zone
+    query = query_of(request, frozenset({"height", "time", MIN_HEIGHT}))
+    if "height" in query and "time" in query:
+        raise Refused(RejectReason.BAD_REQUEST, "Name a height or a time, not both.")
+
+    def found(
+        look: Look, viewer: Viewer
+    ) -> tuple[int, tuple[view_models.Balance, ...], view_models.AsOf]:
+        height = look.as_of.height
+        if "height" in query:
+            height = height_from(query["height"], "height")
+        elif "time" in query:
+            height = queries.height_at(look, moment_from(query["time"], "time", zone))
+        return height, queries.balances(look, viewer, account, height), look.as_of
+
+    height, held, as_of = await ask(request, found, viewer_in(request))
+    model = schemas.Balances.model_construct(
+        account=account.hex(), height=height, balances=serializers.balances_of(held)
+    )
+    return answer(request, model, as_of)
+
+
+async def history(request: web.Request) -> web.Response:
+    """Route `history`."""
+    account = path_bytes(request, "account", 20)
+    wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
+    page = await ask(request, queries.history, viewer_in(request), account, wanted)
+    lines = [serializers.event_document(line) for line in page.lines]
+    model = {"lines": lines, **_cursors(page)}
+    return _with_next(request, answer(request, model, page.as_of), page, wanted)
+
+
+async def payments(request: web.Request) -> web.Response:
+    """Route `payments`: everything that the client may know of."""
+    wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
+    page = await ask(request, queries.payments, viewer_in(request), wanted)
+    found = [serializers.payment_document(each) for each in page.lines]
+    model = {"payments": found, **_cursors(page)}
+    return _with_next(request, answer(request, model, page.as_of), page, wanted)
+
+
+async def payment_at(request: web.Request) -> web.Response:
+    """Route `payment_at`."""
+    return await _payment(request, place_from(request.match_info["place"]))
+
+
+async def payment(request: web.Request) -> web.Response:
+    """Route `payment`."""
+    return await _payment(
+        request, (path_bytes(request, "account", 20), path_bytes(request, "id", 32))
+    )
+
+
+async def _payment(request: web.Request, which: Place | tuple[bytes, bytes]) -> web.Response:
+    query_of(request, frozenset({MIN_HEIGHT}))
+
+    def found(look: Look, viewer: Viewer) -> tuple[view_models.KnownPayment, view_models.AsOf]:
+        return queries.payment(look, viewer, which), look.as_of
+
+    one, as_of = await ask(request, found, viewer_in(request))
+    return answer(request, serializers.payment_document(one), as_of)
+
+
+def _cursors(
+    page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
+) -> dict[str, Any]:
+    return {
+        "next": serializers.place_of(page.next),
+        "searched_to": serializers.place_of(page.searched_to),
+    }
+
+
+def _with_next(
+    request: web.Request,
+    response: web.Response,
+    page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
+    wanted: queries.Wanted,
+) -> web.Response:
+    """With the address of the next page (RFC 8288), for who follows links."""
+    if page.next is not None:
+        cursor = "before" if wanted.newest_first else "after"
+        query = {**request.query, cursor: str(page.next)}
+        response.headers[hdrs.LINK] = f'<?{urlencode(query)}>; rel="next"'
+    return response

@@ -1,0 +1,65 @@
+"""Serves what waits for a person, and what has been decided: the list that officers work on, and programs beside them."""
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books import view_models
+from tallystick.services.books.api import serializers
+from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.etag_responses import answer
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    moment_from,
+    number_from,
+    query_of,
+)
+from tallystick.services.books.cursor import place_from
+from tallystick.services.books.queries import height_at
+from tallystick.services.books.queries.holds import CASES_MAX, case_of, decided, waiting
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.visibility import Viewer
+
+_PERIOD = frozenset({"since", "until"})
+
+
+async def cases(request: web.Request) -> web.Response:
+    """Route `holds`: what waits now; with `since`, what ended from then on, to `until` or now; with `digest`, the one payment."""
+    query = query_of(request, _PERIOD | {MIN_HEIGHT, "digest", "after", "limit"})
+    zone = request.app[BOOKS].zone
+    if "until" in query and "since" not in query:
+        raise Refused(RejectReason.BAD_REQUEST, "Say since when, too.")
+    if "digest" in query and "since" in query:
+        raise Refused(RejectReason.BAD_REQUEST, "Name a payment or a period, not both.")
+    digest = _digest_from(query["digest"]) if "digest" in query else None
+    after = place_from(query["after"]) if "after" in query else None
+    limit = number_from(query["limit"], "limit") if "limit" in query else CASES_MAX
+
+    def found(look: Look, viewer: Viewer) -> tuple[view_models.CasePage, view_models.AsOf]:
+        if digest is not None:
+            return view_models.CasePage((case_of(look, viewer, digest),), 1, None), look.as_of
+        if "since" not in query:
+            return waiting(look, viewer, limit, after), look.as_of
+        first = height_at(look, moment_from(query["since"], "since", zone) - 1) + 1
+        last = look.as_of.height
+        if "until" in query:
+            last = height_at(look, moment_from(query["until"], "until", zone) - 1)
+        return decided(look, viewer, first, last, limit, after), look.as_of
+
+    page, as_of = await ask(request, found, viewer_in(request))
+    document = {
+        "cases": [serializers.case_document(each) for each in page.cases],
+        "total": page.total,
+        "next": None if page.next is None else str(page.next),
+    }
+    return answer(request, document, as_of)
+
+
+def _digest_from(text: str) -> bytes:
+    try:
+        digest = bytes.fromhex(text)
+    except ValueError:
+        digest = b""
+    if len(digest) != 32:
+        raise Refused(RejectReason.BAD_REQUEST, "A payment's digest has 64 hex digits.")
+    return digest

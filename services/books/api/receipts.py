@@ -1,0 +1,44 @@
+"""Receipts of payments of any age, made from the blocks that the books keep. No node is asked.
+
+Decided here: who gets one, by the table of `services.books.visibility`. Not here: how they are made (`services.books.block_store.receipts`).
+"""
+
+from aiohttp import web
+
+from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.proofs.receipts import Receipt
+from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.services.books import queries
+from tallystick.services.books.api.dependencies import ask, viewer_in
+from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.receipt_redaction import receipt_for
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.visibility import Viewer
+
+
+async def receipt(request: web.Request) -> web.Response:
+    """Route `receipt`: the file that `tallystick receipt verify` takes, as any node gives it."""
+    return await _receipt(
+        request, (path_bytes(request, "account", 20), path_bytes(request, "id", 32))
+    )
+
+
+async def receipt_at(request: web.Request) -> web.Response:
+    """Route `receipt_at`."""
+    return await _receipt(request, place_from(request.match_info["place"]))
+
+
+async def _receipt(request: web.Request, which: Place | tuple[bytes, bytes]) -> web.Response:
+    query_of(request, frozenset({MIN_HEIGHT}))
+    found, as_of = await ask(request, _found, viewer_in(request), which)
+    response = web.Response(body=receipt_to_bytes(found), content_type="application/json")
+    about(response, as_of)
+    return response
+
+
+def _found(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> tuple[Receipt, AsOf]:
+    payment = queries.payment(look, viewer, which)
+    return receipt_for(look, viewer, payment), look.as_of

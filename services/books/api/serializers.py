@@ -1,0 +1,169 @@
+"""What the books answer, in the shapes that leave them: the same JSON for one payment in histories, streams and webhooks.
+
+Not here: who may see what. What he may not is None or empty already (`services.books.queries`).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from tallystick.network.proofs import receipts
+from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import KIND_NAMES
+from tallystick.services.books import view_models
+from tallystick.services.books.api import schemas
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries.rejection_advice import advice_for
+from tallystick.services.books.unknown_entries import STATUS_NAMES, EntryStatus
+
+
+def json_text(document: Mapping[str, Any]) -> str:
+    """Write a document as the models of `schemas` would write it, ten times as fast."""
+    return msgspec.json.encode(document).decode()
+
+
+def event_document(line: view_models.Line) -> dict[str, Any]:
+    """The JSON object of one event, for streams, webhooks and histories: what `schemas.Line` describes, in its order."""
+    return _outcome(line) | {
+        "account": line.account.hex(),
+        "other": _party(line.other),
+        "asset": line.asset.code,
+        "exponent": line.asset.exponent,
+        "moved_minor": str(line.moved_minor),
+        "balance_minor": str(line.balance_minor),
+        "amount_minor": str(line.asked_minor),
+    }
+
+
+def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
+    """The JSON object of one payment: what `schemas.Payment` describes, in its order."""
+    asset, amount = payment.asset, payment.asked_minor
+    return _outcome(payment) | {
+        "kind": KIND_NAMES.get(payment.kind, "unknown").lower(),
+        "payer": _party(payment.payer),
+        "payee": _party(payment.payee),
+        "asset": None if asset is None else asset.code,
+        "exponent": None if asset is None else asset.exponent,
+        "amount_minor": None if amount is None else str(amount),
+    }
+
+
+def case_document(case: view_models.Case) -> dict[str, Any]:
+    """The JSON object of a payment that waits, or did: what `schemas.Case` describes."""
+    usual = case.usual
+    return {
+        "payment": payment_document(case.payment),
+        "digest": case.digest.hex(),
+        "until_ms": case.until_ms,
+        "ended": None if case.ended is None else payment_document(case.ended),
+        "decisions": [
+            {"place": str(each.place), "time_ms": each.time_ms, "officer": _party(each.officer)}
+            for each in case.decisions
+        ],
+        "usual": None
+        if usual is None
+        else {
+            "payments": usual.payments,
+            "days": usual.days,
+            "largest_minor": str(usual.largest_minor),
+            "typical_minor": str(usual.typical_minor),
+            "to_this_payee": usual.to_this_payee,
+        },
+        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+    }
+
+
+def _activity(activity: view_models.PayerActivity) -> dict[str, Any]:
+    return {
+        "asset": activity.asset.code,
+        "exponent": activity.asset.exponent,
+        "payments": activity.payments,
+        "total_minor": str(activity.total_minor),
+        "to_this_payee": activity.to_this_payee,
+        "to_this_payee_minor": str(activity.to_this_payee_minor),
+        "is_partial": activity.is_partial,
+        "held": activity.held,
+        "held_minor": str(activity.held_minor),
+    }
+
+
+def _outcome(of: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
+    return {
+        "place": str(of.place),
+        "time_ms": of.time_ms,
+        "status": STATUS_NAMES[of.status],
+        "reason": None if of.reason is None else of.reason.code,
+        "advice": _advice(of.reason, of.status),
+        "id": of.id.hex(),
+        "reference": of.reference,
+        "request": None if of.request is None else of.request.hex(),
+        "refunds": place_of(of.refunds),
+        "findings": [_finding(each) for each in of.findings],
+    }
+
+
+def _advice(reason: RejectReason | None, status: EntryStatus) -> str | None:
+    if status is receipts.Status.SETTLED:
+        return None
+    advice = advice_for(reason, status)
+    return f"{advice.title}. {advice.do}"
+
+
+def _finding(finding: receipts.Finding) -> dict[str, Any]:
+    return {
+        "rule": f"R{finding.rule:02}",
+        "version": finding.version,
+        "decision": DECISIONS[finding.outcome],
+        "observed_minor": str(finding.observed_minor),
+        "threshold_minor": str(finding.threshold_minor),
+        "headroom_minor": str(finding.headroom_minor),
+    }
+
+
+def _party(party: view_models.Party | None) -> dict[str, Any] | None:
+    if party is None:
+        return None
+    return {
+        "account": party.account.hex(),
+        "participant": party.participant,
+        "bank": party.bank,
+    }
+
+
+def as_of(as_of: view_models.AsOf) -> schemas.AsOf:
+    return schemas.AsOf.model_construct(height=as_of.height, time_ms=as_of.time_ms)
+
+
+def place_of(place: Place | None) -> str | None:
+    return None if place is None else str(place)
+
+
+def balances_of(balances: Iterable[view_models.Balance]) -> list[schemas.Balance]:
+    return [
+        schemas.Balance.model_construct(
+            asset=each.asset.code,
+            exponent=each.asset.exponent,
+            balance_minor=str(each.balance_minor),
+            since=place_of(each.since),
+        )
+        for each in balances
+    ]
+
+
+def totals_of(totals: Iterable[view_models.Totals]) -> list[schemas.Totals]:
+    return [
+        schemas.Totals.model_construct(
+            asset=each.asset.code,
+            exponent=each.asset.exponent,
+            opening_minor=str(each.opening_minor),
+            in_minor=str(each.in_minor),
+            out_minor=str(each.out_minor),
+            closing_minor=str(each.closing_minor),
+            payments=each.payments,
+            lowest_minor=str(each.lowest_minor),
+            lowest_at=place_of(each.lowest_at),
+        )
+        for each in totals
+    ]

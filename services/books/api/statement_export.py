@@ -1,0 +1,157 @@
+"""Statements over any period, of any length, as JSON, JSON Lines, CSV (RFC 4180) and workbooks of Excel.
+
+They leave page by page at the speed at which their client reads: no page is kept, and no read of the database outlasts one. The last
+height is fixed at the beginning, so new payments do not get in. What breaks off has no regular end.
+"""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.content_negotiation import preferred
+from tallystick.services.books import queries
+from tallystick.services.books.api import schemas, serializers, table_export
+from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    PERIOD,
+    heights_from,
+    query_of,
+)
+from tallystick.services.books.api.statement_rows import (
+    COLUMNS,
+    WORKBOOK_COLUMNS,
+    Lines,
+    StatementHead,
+    statement_rows,
+    workbook_rows,
+)
+from tallystick.services.books.api.table_export import (
+    EXPORTS,
+    Pieces,
+    Table,
+    pieces_of,
+    send_pieces,
+)
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.spreadsheets.csv_writer import PLAIN
+from tallystick.services.books.view_models import Line, Page
+from tallystick.services.books.visibility import Viewer
+
+KINDS: Final = {
+    "json": "application/json",
+    "csv": table_export.KINDS["csv"],
+    "jsonl": "application/jsonl",
+    "xlsx": table_export.KINDS["xlsx"],
+}
+"""Format → content type."""
+
+
+async def statement(request: web.Request) -> web.StreamResponse:
+    """Route `statement`."""
+    return await send_statement(request, viewer_in(request))
+
+
+async def send_statement(
+    request: web.Request, viewer: Viewer, for_people: bool = False
+) -> web.StreamResponse:
+    """Send the statement of the account in the path, over the period in the query. `for_people`: the pages use it too, with the viewer of their
+    session, and CSV is then as his spreadsheet reads it."""
+    parts = request.app[BOOKS]
+    account = path_bytes(request, "account", 20)
+    known = PERIOD | {"asset", "format", "decimal", MIN_HEIGHT}
+    query = query_of(request, known)
+    kind = query.get("format") or _kind_accepted(request)
+    if kind not in KINDS:
+        raise Refused(RejectReason.BAD_REQUEST, f"format is one of {', '.join(KINDS)}.")
+    asset = query["asset"].upper() if "asset" in query else None
+    style = table_export.style_of(request) if for_people or "decimal" in query else PLAIN
+
+    def begin(look: Look, viewer: Viewer) -> StatementHead:
+        first, last = heights_from(look, query, parts.zone)
+        totals = queries.statement(look, viewer, account, first, last, asset)
+        return StatementHead(account, first, last, totals, look.as_of)
+
+    found = await ask(request, begin, viewer)
+    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KINDS[kind]})
+    about(response, found.as_of)
+    period = query.get("period") or f"{found.first_height}-{found.last_height}"
+    if kind != "json":
+        name = f"statement-{account.hex()[:12]}-{period}.{kind}"
+        response.headers[hdrs.CONTENT_DISPOSITION] = f'attachment; filename="{name}"'
+    if request.method == hdrs.METH_HEAD:
+        return web.Response(headers=response.headers)
+    lines = _lines(parts.books, viewer, found, asset)
+    pieces: Pieces
+    if kind == "xlsx":
+        sheet = f"Statement {query.get('period', '')}".strip()
+        pieces = pieces_of(
+            Table(sheet, WORKBOOK_COLUMNS, workbook_rows(found, lines)), kind, parts.zone
+        )
+    elif kind == "csv":
+        table = Table("Statement", COLUMNS, statement_rows(found, lines))
+        pieces = pieces_of(table, kind, parts.zone, style)
+    else:
+        pieces = _json(found, lines) if kind == "json" else _json_lines(lines)
+    with request.app[EXPORTS].of(viewer.name, 1):
+        await send_pieces(request, response, pieces)
+    return response
+
+
+def _kind_accepted(request: web.Request) -> str:
+    wanted = preferred(request.headers, tuple(KINDS.values()))
+    return next(kind for kind, type_ in KINDS.items() if type_ == wanted)
+
+
+async def _lines(
+    books: Books, viewer: Viewer, found: StatementHead, asset: str | None
+) -> AsyncIterator[Sequence[Line]]:
+    """Yield the statement's lines in ledger order, read page by page."""
+    wanted: queries.Wanted | None = queries.Wanted(
+        after=Place(found.first_height, -1),
+        before=Place(found.last_height + 1, 0),
+        newest_first=False,
+        limit=queries.LIMIT_MAX,
+        asset=asset,
+    )
+    while wanted is not None:
+        page = await books.ask(_history, viewer, found.account, wanted)
+        yield page.lines
+        wanted = wanted.next(page)
+
+
+def _history(look: Look, viewer: Viewer, account: bytes, wanted: queries.Wanted) -> Page[Line]:
+    return queries.history(for_people(look), viewer, account, wanted)
+
+
+async def _json(found: StatementHead, lines: Lines) -> AsyncIterator[str]:
+    head = schemas.Statement.model_construct(
+        account=found.account.hex(),
+        first_height=found.first_height,
+        last_height=found.last_height,
+        as_of=serializers.as_of(found.as_of),
+        totals=serializers.totals_of(found.totals),
+        lines=[],
+    )
+    text, comma = head.model_dump_json().removesuffix("]}"), ""
+    async for page in lines:
+        for line in page:
+            text += comma + serializers.json_text(serializers.event_document(line))
+            comma = ","
+        yield text
+        text = ""
+    yield "]}"
+
+
+async def _json_lines(lines: Lines) -> AsyncIterator[str]:
+    async for page in lines:
+        yield "".join(
+            f"{serializers.json_text(serializers.event_document(line))}\n" for line in page
+        )

@@ -1,0 +1,89 @@
+"""Handlers for statements with proofs, and for accounts whose proofs are to be kept (`services.books.statement_proofs`)."""
+
+import asyncio
+from collections.abc import Mapping
+from zoneinfo import ZoneInfo
+
+from aiohttp import web
+
+from tallystick.network.proofs.statement_file import statement_to_bytes
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.ratelimit.quotas import Room
+from tallystick.services.books.account_proofs import want_proofs
+from tallystick.services.books.api import bounds, schemas
+from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    PERIOD,
+    heights_from,
+    query_of,
+)
+from tallystick.services.books.historical_proofs.jobs import add_wish
+from tallystick.services.books.queries.account_history import height_of
+from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.statement_proofs import past_heights, prove
+from tallystick.services.books.view_models import AsOf
+
+
+def new_proving_room() -> Room:
+    """Return the counter that bounds how many proven statements one server makes at once."""
+    again = "Ask again when one has been made."
+    most = bounds.PROVEN_STATEMENTS_MAX
+    return Room(1, most, "statements with proofs are under way", again)
+
+
+PROVING: web.AppKey[Room] = web.AppKey("proving", Room)
+
+
+async def proven_statement(request: web.Request) -> web.Response:
+    """Route `proven_statement`: a file that verifies offline, and shows an entry that was left out."""
+    parts, viewer = request.app[BOOKS], viewer_in(request)
+    account = path_bytes(request, "account", 20)
+    query = query_of(request, PERIOD | {MIN_HEIGHT})
+
+    def begin(look: Look) -> tuple[int, int, AsOf]:
+        first, last = heights_from(look, query, parts.zone)
+        if "period" in query and (last < first or last < look.as_of.height):
+            first, last = past_heights(look, query["period"], parts.zone)
+        return first, last, look.as_of
+
+    first, last, as_of = await ask(request, begin)
+    with request.app[PROVING].of(viewer.name, 1):
+        found = await prove(parts.books, viewer, account, first, last)
+        body = await asyncio.to_thread(statement_to_bytes, found)
+    response = web.Response(body=body, content_type="application/json")
+    about(response, as_of)
+    return response
+
+
+def _heights(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
+    """The blocks of a time that is over. `Refused` if it is not, or has none."""
+    if "period" in query:
+        return past_heights(look, query["period"], zone)
+    first, last = heights_from(look, query, zone)
+    if not 1 <= first <= height_of(look, last):
+        raise Refused(RejectReason.BAD_REQUEST, "A statement goes from a block to a later one.")
+    return first, last
+
+
+async def keep_proofs(request: web.Request) -> web.Response:
+    """Route `keep_proofs`: from now on the books keep proofs of the account, and make those of a period that is over if one is named."""
+    parts = request.app[BOOKS]
+    account = path_bytes(request, "account", 20)
+    query = query_of(request, PERIOD | {MIN_HEIGHT})
+    await ask(request, own_account, viewer_in(request), account)
+    database = parts.books.database
+    made = None
+    if PERIOD & query.keys():
+        heights = await ask(request, _heights, query, parts.zone)
+        wish = await database.keep(add_wish, account, *heights)
+        made = schemas.ProofsMade.model_construct(
+            first_height=wish.first, last_height=wish.last, reached=wish.reached, why=wish.why
+        )
+    await database.keep(want_proofs, account, parts.now_ms())
+    model = schemas.ProofsKept(account=account.hex(), kept=True, made=made)
+    return web.Response(text=model.model_dump_json(), content_type="application/json")

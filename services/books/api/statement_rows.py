@@ -1,0 +1,109 @@
+"""A statement as the rows of a table: each asset's opening balance, the payments, each asset's closing balance."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Moment, Row
+from tallystick.services.books.view_models import AsOf, Line, Totals
+
+Lines: TypeAlias = AsyncIterator[Sequence[Line]]
+
+COLUMNS: Final = (
+    Column("entry", "Entry", 16),
+    Column("time", "Time", 19),
+    Column("account", "Account", 42),
+    Column("counterparty", "From or to account", 42),
+    Column("counterparty_bank", "From or to bank", 22),
+    Column("asset", "Asset", 7),
+    Column("amount", "Balance changed by", 18),
+    Column("balance", "Balance", 18),
+    Column("status", "Outcome", 10),
+    Column("reason", "Reason", 20),
+    Column("reference", "Reference", 28),
+    Column("id", "Id", 66),
+    Column("height", "Block", 9),
+    Column("index", "Place in block", 13),
+    Column("request", "Payment request", 20),
+    Column("refunded_height", "Refunds block", 13),
+    Column("refunded_index", "Refunds place", 13),
+    Column("payment_amount", "Amount of the payment", 20),
+    Column("counterparty_name", "From or to", 28),
+)
+"""Height and index stand apart: a spreadsheet takes `12-5` for a day in May. Programs read these names; new ones are added at the end."""
+
+_READ_FIRST: Final = (
+    "entry", "time", "counterparty_name", "counterparty_bank", "reference", "asset", "amount", "balance", "status", "reason", "payment_amount",
+)  # fmt: skip
+_FOR_PEOPLE: Final = sorted(
+    range(len(COLUMNS)),
+    key=lambda at: (*_READ_FIRST, COLUMNS[at].name).index(COLUMNS[at].name),
+)
+WORKBOOK_COLUMNS: Final = tuple(COLUMNS[at] for at in _FOR_PEOPLE)
+"""The same in the order in which people read them: who, what for and how much stand in front of the long numbers."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatementHead:
+    """The beginning of a statement, before its lines."""
+
+    account: bytes
+    first_height: int
+    last_height: int
+    totals: tuple[Totals, ...]
+    as_of: AsOf
+
+
+async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
+    """Yield the rows in ledger order, a page at a time."""
+    yield [_balance("opening balance", found, each) for each in found.totals]
+    async for page in lines:
+        yield [_payment(line) for line in page]
+    yield [_balance("closing balance", found, each) for each in found.totals]
+
+
+async def workbook_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
+    """Yield the same rows in the order of `WORKBOOK_COLUMNS`."""
+    async for page in statement_rows(found, lines):
+        yield [[row[at] for at in _FOR_PEOPLE] for row in page]
+
+
+def _balance(entry: str, found: StatementHead, totals: Totals) -> Row:
+    opening, exponent = entry.startswith("opening"), totals.asset.exponent
+    minor = totals.opening_minor if opening else totals.closing_minor
+    return _row(
+        entry=entry,
+        account=found.account.hex(),
+        asset=totals.asset.code,
+        balance=Amount(minor, exponent),
+        height=found.first_height - 1 if opening else found.last_height,
+    )
+
+
+def _payment(line: Line) -> Row:
+    other, exponent, refunds = line.other, line.asset.exponent, line.refunds
+    return _row(
+        entry="payment",
+        time=Moment(line.time_ms),
+        account=line.account.hex(),
+        counterparty=None if other is None else other.account.hex(),
+        counterparty_bank=None if other is None else other.bank,
+        asset=line.asset.code,
+        amount=Amount(line.moved_minor, exponent),
+        balance=Amount(line.balance_minor, exponent),
+        status=line.status.name.lower(),
+        reason=None if line.reason is None else line.reason.code,
+        reference=line.reference,
+        id=line.id.hex(),
+        height=line.place.height,
+        index=line.place.index,
+        request=None if line.request is None else line.request.hex(),
+        refunded_height=None if refunds is None else refunds.height,
+        refunded_index=None if refunds is None else refunds.index,
+        payment_amount=Amount(line.asked_minor, exponent),
+        counterparty_name=None if other is None else other.name or None,
+    )
+
+
+def _row(**cells: Cell) -> Row:
+    return tuple(cells.get(column.name) for column in COLUMNS)

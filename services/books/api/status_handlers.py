@@ -1,0 +1,190 @@
+"""Handlers for operators: status, health, readiness, metrics, and the two documents (genesis, OpenAPI).
+
+The books are ready while the database answers and its newest block is at most `ready_lag_ms` old.
+"""
+
+import shutil
+from collections import Counter
+from typing import Final
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry, Gauge
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
+from tallystick.node.api.metrics import metrics_answer
+from tallystick.node.api.status_handlers import OPENAPI
+from tallystick.services.books import queries, view_models
+from tallystick.services.books.api import schemas
+from tallystick.services.books.api.dependencies import BOOKS, BooksParts, viewer_in
+from tallystick.services.books.api.event_streams import STREAMS
+from tallystick.services.books.business_days import next_working_day_ms
+from tallystick.services.books.database import Database, SqliteDatabase
+from tallystick.services.books.queries.holds import lapsing
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.sync.alerts import AlarmKind
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.webhooks.subscriptions import given_up
+
+_NOTHING: Final = view_models.AsOf(0, 0)
+
+
+class BooksGauges:
+    """The gauges, set whenever metrics are scraped."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self.height = Gauge("tallystick_books_height", "Newest block here.", registry=registry)
+        self.age_s = Gauge(
+            "tallystick_books_block_age_seconds", "Age of the newest block here.", registry=registry
+        )
+        self.up = Gauge("tallystick_books_up", "1 while the database answers.", registry=registry)
+        self.alarms = Gauge(
+            "tallystick_books_alarms", "Alarms that have not ended.", registry=registry
+        )
+        self.open_alarms = Gauge(
+            "tallystick_books_open_alarms",
+            "The same by kind.",
+            ["kind"],
+            registry=registry,
+        )
+        self.streams = Gauge("tallystick_books_streams", "Open streams.", registry=registry)
+        self.given_up = Gauge(
+            "tallystick_books_webhook_events_given_up",
+            "Events that did not arrive within three days, and wait for somebody to send them again.",
+            registry=registry,
+        )
+
+        self.lapsing = Gauge(
+            "tallystick_books_waiting_lapsing",
+            "Payments that wait for a person, and lapse before the next working day.",
+            registry=registry,
+        )
+
+
+def watch_disk(registry: CollectorRegistry, database: Database) -> None:
+    """Have the metrics tell how much room a SQLite file has, under the name that nodes use, so that their alarm is about the books, too.
+
+    The disk of a PostgreSQL is its server's.
+    """
+    if isinstance(database, SqliteDatabase):
+        folder = database.path.parent
+        free = Gauge(
+            "tallystick_disk_free_bytes", "Room on the disk of the data.", registry=registry
+        )
+        free.set_function(lambda: shutil.disk_usage(folder).free)
+
+
+GAUGES: web.AppKey[BooksGauges] = web.AppKey("books_gauges", BooksGauges)
+
+
+def _newest(look: Look) -> view_models.AsOf:
+    return look.as_of
+
+
+def _newest_with_alarms(
+    look: Look, viewer: Viewer
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlarm, ...]]:
+    return look.as_of, queries.alarms(look, viewer)
+
+
+def _for_metrics(
+    look: Look, morning_ms: int
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlarm, ...], int, int]:
+    everybody = Viewer("metrics", everything=True)
+    lost = given_up(look.connection)
+    return look.as_of, queries.alarms(look, everybody), lost, lapsing(look, morning_ms)
+
+
+def missing_for_ready(parts: BooksParts, as_of: view_models.AsOf) -> list[str]:
+    """Return why the books are not ready, one sentence each; empty if they are."""
+    if as_of == _NOTHING:
+        return ["there is no block here yet"]
+    age_ms = parts.now_ms() - as_of.time_ms
+    if age_ms <= parts.ready_lag_ms:
+        return []
+    return [f"the newest block is {age_ms} ms old, more than {parts.ready_lag_ms}"]
+
+
+async def status(request: web.Request) -> web.Response:
+    """Route `status`."""
+    parts, viewer = request.app[BOOKS], viewer_in(request)
+    as_of, alarms = await parts.books.ask(_newest_with_alarms, viewer)
+    genesis, missing = parts.books.genesis, missing_for_ready(parts, as_of)
+    hash_ = genesis_hash(genesis)
+    model = schemas.Status(
+        name=parts.name,
+        network=genesis.name,
+        chain=chain_of(hash_),
+        genesis_hash=hash_.hex(),
+        version=parts.version,
+        time_zone=parts.zone.key,
+        height=as_of.height,
+        time_ms=as_of.time_ms,
+        lag_ms=max(0, parts.now_ms() - as_of.time_ms),
+        ready=not missing,
+        missing=missing,
+        alarms=[
+            schemas.Alarm(
+                kind=each.kind,
+                since_ms=each.since_ms,
+                height=each.height,
+                about=each.about,
+                sentence=each.sentence,
+            )
+            for each in alarms
+        ],
+    )
+    return web.Response(text=model.model_dump_json(), content_type="application/json")
+
+
+async def genesis(request: web.Request) -> web.Response:
+    """Route `genesis`."""
+    body = genesis_to_json(request.app[BOOKS].books.genesis)
+    return web.Response(body=body, content_type="application/json")
+
+
+async def healthz(request: web.Request) -> web.Response:
+    """Route `healthz`."""
+    return web.json_response({"status": "ok"})
+
+
+async def readyz(request: web.Request) -> web.Response:
+    """Route `readyz`."""
+    parts = request.app[BOOKS]
+    try:
+        as_of = await parts.books.ask(_newest)
+        missing, lag_ms = missing_for_ready(parts, as_of), max(0, parts.now_ms() - as_of.time_ms)
+    except (OperationalError, Refused) as error:
+        missing, lag_ms = [str(error)], None
+    model = schemas.Ready(ready=not missing, missing=missing, lag_ms=lag_ms)
+    return web.Response(
+        text=model.model_dump_json(),
+        status=503 if missing else 200,
+        content_type="application/json",
+    )
+
+
+async def metrics(request: web.Request) -> web.Response:
+    """Route `metrics`."""
+    parts, gauges = request.app[BOOKS], request.app[GAUGES]
+    try:
+        morning_ms = next_working_day_ms(parts.now_ms(), parts.zone)
+        as_of, alarms, lost, soon = await parts.books.ask(_for_metrics, morning_ms)
+        gauges.up.set(1)
+        gauges.height.set(as_of.height)
+        gauges.age_s.set(max(0, parts.now_ms() - as_of.time_ms) / 1000)
+        gauges.alarms.set(len(alarms))
+        gauges.given_up.set(lost)
+        gauges.lapsing.set(soon)
+        kinds = Counter(alarm.kind for alarm in alarms)
+        for each in AlarmKind:
+            gauges.open_alarms.labels(each.value).set(kinds[each.value])
+    except (OperationalError, Refused):
+        gauges.up.set(0)
+    gauges.streams.set(len(request.app[STREAMS].open))
+    return metrics_answer(request, parts.registry)
+
+
+async def openapi(request: web.Request) -> web.Response:
+    """Route `openapi`."""
+    return web.Response(body=request.app[OPENAPI], content_type="application/json")

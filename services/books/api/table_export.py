@@ -1,0 +1,127 @@
+"""Tables as files, of any length: CSV leaves row by row at the speed at which its client reads, a workbook once it is written.
+
+What breaks off has no regular end.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, TypeAlias
+from zoneinfo import ZoneInfo
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server import bounds as common
+from tallystick.server.ratelimit.quotas import Room
+from tallystick.services.books.api import bounds
+from tallystick.services.books.spreadsheets.cells import Column, Row
+from tallystick.services.books.spreadsheets.csv_writer import (
+    BYTE_ORDER_MARK,
+    PLAIN,
+    Style,
+    csv_text,
+    style_for,
+)
+from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
+
+Rows: TypeAlias = AsyncIterator[Sequence[Row]]
+Pieces: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
+
+WORKBOOK: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
+KINDS: Final = {"csv": "text/csv", "xlsx": WORKBOOK}
+"""Format → content type, of whatever is a table."""
+_PIECE_BYTES: Final = 64 * 1024
+
+
+def new_room() -> Room:
+    """Return the counter that bounds how many exports one server sends at once."""
+    return Room(
+        bounds.EXPORTS_PER_PRINCIPAL_MAX,
+        bounds.EXPORTS_MAX,
+        "statements are under way",
+        "Ask again when one has ended.",
+    )
+
+
+EXPORTS: web.AppKey[Room] = web.AppKey("exports", Room)
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """What leaves as a file."""
+
+    name: str
+    """Of the workbook's sheet."""
+    columns: Sequence[Column]
+    rows: Rows
+
+
+def style_of(request: web.Request) -> Style:
+    """Return how the spreadsheet of whoever asks reads CSV: `decimal` in the address says, or else the languages of his browser."""
+    decimal = request.query.get("decimal", "").strip()
+    if decimal not in ("", "comma", "point"):
+        raise Refused(RejectReason.BAD_REQUEST, "decimal is comma or point.")
+    return style_for(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
+
+
+async def send_table(
+    request: web.Request, viewer_name: str, file_name: str, table: Table, zone: ZoneInfo
+) -> web.StreamResponse:
+    """Send a table to a person: `format` in the address is xlsx or csv."""
+    kind = request.query.get("format", "xlsx")
+    if kind not in KINDS:
+        raise Refused(RejectReason.BAD_REQUEST, f"format is one of {', '.join(KINDS)}.")
+    style = style_of(request)
+    headers = {
+        hdrs.CONTENT_TYPE: KINDS[kind],
+        hdrs.CONTENT_DISPOSITION: f'attachment; filename="{file_name}.{kind}"',
+    }
+    if request.method == hdrs.METH_HEAD:
+        return web.Response(headers=headers)
+    response = web.StreamResponse(headers=headers)
+    with request.app[EXPORTS].of(viewer_name, 1):
+        await send_pieces(request, response, pieces_of(table, kind, zone, style))
+    return response
+
+
+def pieces_of(table: Table, kind: str, zone: ZoneInfo, style: Style = PLAIN) -> Pieces:
+    """Return the file of a table, piece by piece."""
+    return _workbook(table, zone) if kind == "xlsx" else _csv(table, zone, style)
+
+
+async def _csv(table: Table, zone: ZoneInfo, style: Style) -> AsyncIterator[str]:
+    mark = BYTE_ORDER_MARK if style.for_people else ""
+    yield mark + csv_text([[column.name for column in table.columns]], zone, style)
+    async for page in table.rows:
+        yield csv_text(page, zone, style)
+
+
+async def _workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
+    """Write it beside the rows that come, in a thread, then read it."""
+    with TemporaryDirectory(prefix="tallystick-") as folder:
+        file = Path(folder) / "table.xlsx"
+        book = await asyncio.to_thread(Workbook, file, table.name, table.columns, zone)
+        async for page in table.rows:
+            await asyncio.to_thread(book.add, page)
+        await asyncio.to_thread(book.close)
+        with file.open("rb") as written:
+            while piece := await asyncio.to_thread(written.read, _PIECE_BYTES):
+                yield piece
+
+
+async def send_pieces(request: web.Request, response: web.StreamResponse, pieces: Pieces) -> None:
+    """Send the pieces, each once the client has nearly read the one before."""
+    await response.prepare(request)
+    try:
+        async for piece in pieces:
+            async with asyncio.timeout(common.ANSWER_READ_S):
+                await response.write(piece.encode() if isinstance(piece, str) else piece)
+        await response.write_eof()
+    except (TimeoutError, OSError, OperationalError, Refused) as error:
+        if request.transport is not None:
+            request.transport.abort()  # the client must not see a regular end
+        raise ConnectionResetError(f"a file broke off: {error}") from None

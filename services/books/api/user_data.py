@@ -1,0 +1,228 @@
+"""Handlers for what people add to the books: references, notes, webhooks. It is on the disk when the answer leaves."""
+
+import json
+import time
+from collections.abc import Callable
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+
+from aiohttp import web
+from pydantic import BaseModel, ValidationError
+from sqlalchemy import Connection
+
+from tallystick.network.card_numbers import refuse_card_numbers
+from tallystick.network.proofs.payment_details import id_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.middleware import Handler
+from tallystick.services.books.api import user_data_schemas as schemas
+from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.webhook_events import moment
+from tallystick.services.books.cursor import INDEX_MAX, Place, place_at, place_from
+from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.store import notes, payment_references
+from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.books.webhooks.allowlist import target_of
+from tallystick.services.books.webhooks.delivery import Sending
+from tallystick.services.personal_data.vault import Vault
+
+P = ParamSpec("P")
+T = TypeVar("T")
+M = TypeVar("M", bound=BaseModel)
+
+SENDING: web.AppKey[Sending] = web.AppKey("sending", Sending)
+
+_SHOWN_MAX: Final = 200
+
+
+async def note_references(request: web.Request) -> web.Response:
+    """Route `note_references`."""
+    body = await _body(request, schemas.References)
+    named = [
+        ((bytes.fromhex(each.account.removeprefix("0x")), bytes(id_of(each.id))), each.reference)
+        for each in body.references
+    ]
+    refuse_card_numbers([text for _, text in named], "a reference")
+    viewer = viewer_in(request)
+
+    def own(look: Look) -> None:
+        for account in {account for (account, _), _ in named}:
+            own_account(look, viewer, account)
+
+    await ask(request, own)
+    await _keep(request, payment_references.note, named, request.app[BOOKS].now_ms())
+    return _answer(schemas.Noted(noted=len(named)))
+
+
+async def notes_beside(request: web.Request) -> web.Response:
+    """Route `notes`."""
+    account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
+    viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
+    found = await ask(
+        request, lambda look: notes.beside(look.connection, keys, viewer, account, id_)
+    )
+    return _answer(schemas.Notes(notes=[_note(each) for each in found]))
+
+
+async def write_note(request: web.Request) -> web.Response:
+    """Route `write_note`."""
+    account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
+    text = (await _body(request, schemas.NewNote)).text
+    refuse_card_numbers([text], "a note")
+    now_ms = request.app[BOOKS].now_ms()
+    return _answer(
+        _note(await _keep(request, notes.write, viewer_in(request), account, id_, text, now_ms))
+    )
+
+
+async def list_webhooks(request: web.Request) -> web.Response:
+    """Route `webhooks`."""
+    viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
+    found = await ask(request, lambda look: subscriptions.of(look.connection, keys, viewer))
+    return _answer(schemas.Webhooks(webhooks=[schemas.Webhook(**_webhook(each)) for each in found]))
+
+
+async def add_webhook(request: web.Request) -> web.Response:
+    """Route `add_webhook`."""
+    body, viewer = await _body(request, schemas.NewWebhook), viewer_in(request)
+    target_of(body.url, request.app[BOOKS].webhooks)
+    account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
+
+    def begin(look: Look) -> Place:
+        if account is not None:
+            own_account(look, viewer, account)
+        return Place(look.as_of.height, INDEX_MAX)
+
+    newest = await ask(request, begin)
+    after = newest if body.after is None else place_from(body.after)
+    made = await _keep(
+        request,
+        subscriptions.add,
+        viewer,
+        body.url,
+        account,
+        after.position,
+        request.app[BOOKS].now_ms(),
+    )
+    return _answer(schemas.WebhookSecret(**_webhook(made), secret=made.secrets[0]))
+
+
+async def remove_webhook(request: web.Request) -> web.Response:
+    """Route `remove_webhook`."""
+    await _keep(request, subscriptions.remove, viewer_in(request), _number(request))
+    return _answer(schemas.Removed(removed=True))
+
+
+async def change_secret(request: web.Request) -> web.Response:
+    """Route `change_webhook_secret`."""
+    made = await _keep(request, subscriptions.change_secret, viewer_in(request), _number(request))
+    return _answer(schemas.WebhookSecret(**_webhook(made), secret=made.secrets[0]))
+
+
+async def test_webhook(request: web.Request) -> web.Response:
+    """Route `test_webhook`."""
+    viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
+    webhook = await ask(
+        request, lambda look: subscriptions.one(look.connection, keys, viewer, number)
+    )
+    now = moment(time.time_ns() // 1_000_000)
+    body = json.dumps({"type": "test", **now, "data": {}}).encode()
+    sent = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
+    return _answer(schemas.Tested(arrived=not sent.why, why=sent.why))
+
+
+async def undelivered(request: web.Request) -> web.Response:
+    """Route `undelivered`."""
+    viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
+    after = (
+        subscriptions.event_from(request.query["after"]) if "after" in request.query else (-1, 0)
+    )
+    most = _SHOWN_MAX + 1
+    found = await ask(
+        request,
+        lambda look: subscriptions.undelivered(look.connection, keys, viewer, number, most, after),
+    )
+    events = [
+        schemas.Undelivered(
+            id=subscriptions.event_id(each.position, each.side),
+            place=str(place_at(each.position)),
+            attempts=each.attempts,
+            next_ms=each.next_ms,
+            why=each.why,
+        )
+        for each in found[:_SHOWN_MAX]
+    ]
+    cursor = events[-1].id if len(found) > _SHOWN_MAX else None
+    return _answer(schemas.UndeliveredEvents(events=events, next=cursor))
+
+
+async def send_again(request: web.Request) -> web.Response:
+    """Route `send_again`."""
+    now_ms = time.time_ns() // 1_000_000
+    count = await _keep(
+        request, subscriptions.send_again, viewer_in(request), _number(request), now_ms
+    )
+    return _answer(schemas.SentAgain(events=count))
+
+
+KEPT_HANDLERS: Final[dict[str, Handler]] = {
+    "note_references": note_references,
+    "notes": notes_beside,
+    "write_note": write_note,
+    "webhooks": list_webhooks,
+    "add_webhook": add_webhook,
+    "remove_webhook": remove_webhook,
+    "change_webhook_secret": change_secret,
+    "test_webhook": test_webhook,
+    "undelivered": undelivered,
+    "send_again": send_again,
+}
+
+
+async def _keep(
+    request: web.Request,
+    work: Callable[Concatenate[Connection, Vault, P], T],
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> T:
+    """`work(connection, vault, …)`, on the disk when this returns."""
+    books = request.app[BOOKS].books
+    return await books.database.keep(work, books.keys, *args, **kwargs)
+
+
+async def _body(request: web.Request, shape: type[M]) -> M:
+    """The request's JSON, or `Refused(BAD_REQUEST)` with its first fault."""
+    try:
+        return shape.model_validate_json(await request.read())
+    except ValidationError as error:
+        first = error.errors(include_url=False, include_input=False)[0]
+        where = ".".join(map(str, first["loc"])) or "the body"
+        raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
+
+
+def _number(request: web.Request) -> int:
+    text = request.match_info["number"]
+    if not (text.isascii() and text.isdecimal() and len(text) <= 9):
+        raise Refused(RejectReason.NOT_FOUND, "You have no webhook of this number.")
+    return int(text)
+
+
+def _note(note: notes.Note) -> schemas.Note:
+    return schemas.Note(text=note.text, author=note.author, written_ms=note.written_ms)
+
+
+def _webhook(webhook: subscriptions.Webhook) -> dict[str, Any]:
+    return {
+        "number": webhook.number,
+        "url": webhook.url,
+        "account": None if webhook.account is None else webhook.account.hex(),
+        "told_up_to": str(place_at(webhook.position)),
+        "waiting": webhook.waiting,
+        "given_up": webhook.given_up,
+        "state": webhook.state,
+    }
+
+
+def _answer(model: BaseModel) -> web.Response:
+    return web.Response(text=model.model_dump_json(), content_type="application/json")

@@ -1,0 +1,64 @@
+"""The events that webhooks tell: those of the streams, in the envelope of Standard Webhooks."""
+
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from tallystick.services.books.api.events import events_after
+from tallystick.services.books.api.serializers import event_document
+from tallystick.services.books.cursor import INDEX_MAX, Place, place_at
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.view_models import Line
+from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.books.webhooks.worker import Event
+
+KIND: Final = "payment"
+
+
+def moment(time_ms: int) -> dict[str, object]:
+    """When an event happened. The standard wants ISO 8601, which `time` has; `timestamp` keeps the seconds that receivers know from before."""
+    written = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    return {"timestamp": time_ms // 1000, "time": written.replace("+00:00", "Z")}
+
+
+class LedgerEvents:
+    """Implements `telling.worker.Events` on the books."""
+
+    def __init__(self, books: Books) -> None:
+        self._books = books
+
+    async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
+        """See `Events.after`."""
+        return await self._books.ask(_after, webhook, most)
+
+    async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
+        """See `Events.at`."""
+        return await self._books.ask(_at, webhook, position, side)
+
+
+def _after(look: Look, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
+    page = events_after(look, webhook.viewer, webhook.account, place_at(webhook.position), most)
+    if page.next is None:  # a replica may be behind what the webhook has been told
+        reached = Place(look.as_of.height, INDEX_MAX).position
+        return _events(page.lines), max(webhook.position, reached)
+    return _events(page.lines), page.next.position
+
+
+def _at(look: Look, webhook: Webhook, position: int, side: int) -> Event | None:
+    place = place_at(position)
+    before = place_at(position - 1)
+    page = events_after(look, webhook.viewer, webhook.account, before, 4)
+    events = _events([line for line in page.lines if line.place == place])
+    return next((each for each in events if each.side == side), None)
+
+
+def _events(lines: Sequence[Line]) -> list[Event]:
+    """Each with its number among those of its payment: whoever sees both sides is told of both."""
+    found: list[Event] = []
+    for line in lines:
+        position = line.place.position
+        side = found[-1].side + 1 if found and found[-1].position == position else 0
+        document = {"type": KIND, **moment(line.time_ms), "data": event_document(line)}
+        found.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
+    return found

@@ -1,0 +1,104 @@
+"""Creates a backup of the store and the key database while the services keep running.
+
+The store is copied first. Keys are created before the records that they encrypt, so the later copy
+of the keys opens everything in the store's copy, except what was erased in between.
+"""
+
+import shutil
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from secrets import token_hex
+
+from sqlalchemy import Connection, inspect, select
+
+from tallystick.common.atomic_files import sync_folder, write_output
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.backup import manifest
+from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, sha256_of
+from tallystick.services.books.backup.sqlite_store import sync_file
+from tallystick.services.books.backup.stores import Store
+from tallystick.services.books.tables import GENERATIONS
+from tallystick.services.personal_data.key_database import Keys
+from tallystick.services.personal_data.key_merge import open_key_backup
+from tallystick.services.personal_data.key_upgrade import missing
+from tallystick.services.personal_data.tables import KEYS_OF
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """Where a new backup is."""
+
+    folder: Path
+    keys_file: Path | None
+
+
+def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | None) -> Backup:
+    """Write a backup into a new folder in `parent`. Neither database is changed or migrated.
+
+    Args:
+        store: The store.
+        keys: Its key database.
+        parent: The folder that holds the backups; it is created if necessary.
+        keys_parent: The folder for the copy of the keys, or None to put it into the backup.
+
+    Raises:
+        OperationalError, OSError: The backup failed, and its files were removed.
+    """
+    network, secret = store.peek(identity_of) or (None, None)
+    if network is None:
+        raise OperationalError(
+            "the store is missing, empty or corrupt; there is nothing to back up"
+        )
+    if secret is not None and not keys.exists():
+        raise OperationalError(missing(keys.where))
+    now = datetime.now(UTC)
+    name = f"{now:%Y%m%dT%H%M%SZ}-{token_hex(2)}"
+    folder, draft = parent / f"books-{name}", parent / f".books-{name}.partial"
+    keys_file = (keys_parent or draft).absolute() / f"people-keys-{name}.sqlite"
+    for each in filter(None, (parent, keys_parent, draft)):
+        each.mkdir(0o700, parents=True, exist_ok=True)
+    try:
+        store_file = draft / STORE_FILES[store.engine]
+        store_file.touch(0o600)
+        store.copy_to(store_file)
+        sync_file(store_file)
+        if secret is not None:
+            _copy_keys(keys, keys_file, secret)
+        described = Manifest(
+            format=manifest.FORMAT,
+            created_at=now.isoformat(timespec="seconds"),
+            network=network.hex(),
+            engine=store.engine,
+            store_sha256=sha256_of(store_file),
+            store_secret=secret,
+            keys_file=None if secret is None else str(keys_file) if keys_parent else keys_file.name,
+            keys_sha256=None if secret is None else sha256_of(keys_file),
+        )
+        write_output(draft / manifest.FILE, manifest.encode(described), private=True)
+        draft.rename(folder)
+    except BaseException:
+        keys_file.unlink(missing_ok=True)
+        shutil.rmtree(draft, ignore_errors=True)
+        raise
+    sync_folder(parent)
+    return Backup(folder, None if described.keys_file is None else folder / described.keys_file)
+
+
+def identity_of(connection: Connection) -> tuple[bytes | None, bytes | None]:
+    """Return the genesis hash and the store secret of a store, as far as it has them."""
+    tables = inspect(connection).get_table_names()
+    network, secret = (
+        connection.scalar(select(column).limit(1)) if column.table.name in tables else None
+        for column in (GENERATIONS.c.genesis, KEYS_OF.c.name)
+    )
+    return network, secret
+
+
+def _copy_keys(keys: Keys, path: Path, secret: bytes) -> None:
+    path.touch(0o600, exist_ok=False)
+    keys.copy_to(path)
+    sync_file(path)
+    sync_folder(path.parent)
+    with open_key_backup(path, secret):
+        pass  # it is intact, and belongs to this store

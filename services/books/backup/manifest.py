@@ -1,0 +1,66 @@
+"""The manifest of a backup of the books. It is written last, so it marks a complete backup."""
+
+import hashlib
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from tallystick.network.wire.errors import OperationalError
+
+FILE: Final = "manifest.json"
+FORMAT: Final = 1
+
+Engine = Literal["sqlite", "postgresql"]
+STORE_FILES: Final[dict[Engine, str]] = {"sqlite": "books.sqlite", "postgresql": "books.dump"}
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """What a backup contains."""
+
+    format: int
+    created_at: str
+    """ISO 8601, UTC."""
+    network: str
+    """Hash of the genesis document, in hex."""
+    engine: Engine
+    store_sha256: str
+    store_secret: bytes | None
+    """A copy of the store's own, to check the keys before the store is restored. None for the
+    store of a release that had no key database."""
+    keys_file: str | None
+    """Absolute, or relative to the backup's folder."""
+    keys_sha256: str | None
+
+
+def encode(manifest: Manifest) -> bytes:
+    """Return the content of the manifest file."""
+    return msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
+
+
+def read_manifest(folder: Path) -> Manifest:
+    """Read the manifest of a backup. Raises `OperationalError` if it is missing or invalid."""
+    path = folder / FILE
+    if not path.is_file():
+        inside = sorted(folder.glob(f"books-*/{FILE}"))
+        hint = f"; name one of the backups in it, such as {inside[-1].parent}" if inside else ""
+        raise OperationalError(f"{folder} is not a backup of the books: it has no {FILE}{hint}")
+    try:
+        manifest = msgspec.json.decode(path.read_bytes(), type=Manifest)
+    except msgspec.DecodeError as error:
+        raise OperationalError(f"{path} is not the manifest of a books backup: {error}") from None
+    if manifest.format > FORMAT:
+        raise OperationalError(f"{folder} was written by a newer release; restore it with that one")
+    return manifest
+
+
+def sha256_of(path: Path) -> str:
+    """Return a file's SHA-256 in hex."""
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def verify(path: Path, sha256: str | None) -> None:
+    """Raise `OperationalError` if a file differs from its checksum in the manifest."""
+    if sha256_of(path) != sha256:
+        raise OperationalError(f"{path} does not match its checksum; use another backup")

@@ -1,0 +1,163 @@
+"""Copies and replaces a store in PostgreSQL, with `pg_dump`, `pg_restore` and `psql`.
+
+The copy has all tables and views of the store's schema except those of the key database. A restore
+is one transaction, which is committed only after `pg_restore` has succeeded.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Final, TypeVar
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from sqlalchemy import Connection, text
+
+from tallystick.network.wire.errors import OperationalError, present
+from tallystick.services.books.backup.manifest import Engine
+from tallystick.services.personal_data.key_database import PostgresKeys
+from tallystick.services.personal_data.key_upgrade import ALL_TABLES
+
+T = TypeVar("T")
+
+IDLE_WAIT_S: Final = 2.0
+"""How long a restore waits for the sessions of stopped services to disappear."""
+LOCK_TIMEOUT_MS: Final = 30_000
+
+_KEY_RELATIONS: Final = (*(table.name for table in ALL_TABLES), "secrets_number_seq")
+_LIBPQ_OPTION: Final = re.compile(
+    r"host|port|user|dbname|passfile|service|options|connect_timeout|target_session_attrs|ssl\w+"
+    r"|krbsrvname|gsslib"
+)
+_URL: Final = re.compile(r"(\w+://)(?:([^/?:]*)(?::([^/?]*))?@)?([^?]*)\??(.*)", re.DOTALL)
+_SESSIONS: Final = text(
+    "SELECT coalesce(nullif(application_name, ''), 'a client') || ', server process ' || pid"
+    " FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+    " AND (usename = session_user AND backend_type = 'client backend'"
+    " OR application_name LIKE 'tallystick%')"
+)
+_DROPS: Final = text(
+    """
+    SELECT 'DROP ' || word || ' IF EXISTS ' || string_agg(quote_ident(relname), ', ') || ';'
+    FROM pg_class JOIN (
+        VALUES ('m', 1, 'MATERIALIZED VIEW'), ('v', 2, 'VIEW'), ('r', 3, 'TABLE'), ('S', 4, 'SEQUENCE')
+    ) AS kinds (kind, step, word) ON kind = CAST(relkind AS text)
+    WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
+        AND relname <> ALL(:kept)
+    GROUP BY step, word ORDER BY step
+    """
+)
+
+
+class PostgresStore:
+    """Implements `stores.Store`."""
+
+    engine: Final[Engine] = "postgresql"
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._client_url, self._environment = client_settings(url)
+
+    def peek(self, work: Callable[[Connection], T]) -> T:
+        with closing(PostgresKeys(self._url, "the books' database")) as server:
+            return server.read(work)
+
+    def copy_to(self, path: Path) -> None:
+        schema = self.peek(_schema)
+        done = subprocess.run(  # noqa: S603
+            [
+                _program("pg_dump"),
+                "--format=custom",
+                "--no-password",
+                f"--table={schema}.*",
+                *(f"--exclude-table={schema}.{name}" for name in _KEY_RELATIONS),
+                f"--file={path}",
+                f"--dbname={self._client_url}",
+            ],
+            env=self._environment,
+            capture_output=True,
+            check=False,
+        )
+        if done.returncode:
+            raise OperationalError(f"pg_dump failed: {_text_of(done.stderr)}")
+
+    @contextmanager
+    def offline(self) -> Iterator[None]:
+        for name in ("pg_restore", "psql"):
+            _program(name)
+        deadline_s = time.monotonic() + IDLE_WAIT_S
+        while sessions := self.peek(lambda connection: connection.scalars(_SESSIONS).all()):
+            if time.monotonic() >= deadline_s:
+                raise OperationalError(
+                    f"the database is in use ({sessions[0]}). Stop the books service, the ISO 20022"
+                    " gateway, the fraud service and the relay, then run the restore again"
+                )
+            time.sleep(IDLE_WAIT_S / 10)
+        yield
+
+    def replace(self, path: Path) -> None:
+        kept = {"kept": list(_KEY_RELATIONS)}
+        drops = self.peek(lambda connection: connection.scalars(_DROPS, kept).all())
+        script = ["BEGIN;", f"SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS};", *drops, ""]
+        psql = [_program("psql"), "-Xqw", "--set=ON_ERROR_STOP=1", f"--dbname={self._client_url}"]
+        unpack = [_program("pg_restore"), "--no-owner", "--no-privileges", "--no-tablespaces"]
+        with (
+            TemporaryFile() as errors,
+            subprocess.Popen(  # noqa: S603
+                psql,
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=errors,
+                env=self._environment,
+            ) as session,
+        ):
+            pipe, is_complete = present(session.stdin, "psql reads from a pipe"), False
+            with suppress(BrokenPipeError), pipe:
+                pipe.write("\n".join(script).encode())
+                command = [*unpack, "--file=-", str(path.resolve())]
+                if not subprocess.call(command, stdout=pipe, stderr=errors):  # noqa: S603
+                    pipe.write(b"\nCOMMIT;\n")
+                    is_complete = True
+            if session.wait() or not is_complete:
+                errors.seek(0)
+                raise OperationalError(f"the store was not restored: {_text_of(errors.read())}")
+
+
+def client_settings(url: str) -> tuple[str, dict[str, str]]:
+    """Return a URL and an environment for PostgreSQL's client programs.
+
+    The password moves into the environment, since command lines are visible to other users.
+    """
+    scheme, user, password, rest, query = present(_URL.fullmatch(url), "a URL").groups("")
+    given = dict(parse_qsl(query))
+    environment = dict(os.environ)
+    if secret := given.get("password", unquote(password)):
+        environment["PGPASSWORD"] = secret
+    options = {name: value for name, value in given.items() if _LIBPQ_OPTION.fullmatch(name)}
+    options.setdefault("target_session_attrs", "read-write")
+    user_part = f"{user}@" if user else ""
+    return f"{scheme}{user_part}{rest}?{urlencode(options, quote_via=quote)}", environment
+
+
+def _schema(connection: Connection) -> str:
+    return str(connection.scalar(text("SELECT quote_ident(current_schema())")))
+
+
+def _program(name: str) -> str:
+    found = shutil.which(name)
+    if found is None:
+        raise OperationalError(
+            f"{name} is not on the PATH. Install PostgreSQL's client programs, at least as new as"
+            " the server (Debian: postgresql-client)"
+        )
+    return found
+
+
+def _text_of(output: bytes) -> str:
+    return " ".join(output.decode(errors="replace").split())[:1_000]

@@ -1,0 +1,167 @@
+"""Restores the store and the key database from a backup, and repeats later erasures.
+
+1. Verify the backup, and check that no service is running.
+2. Merge the backup's keys into the key database, and log every known erasure there.
+3. Replace the store.
+4. Repair: carry out the logged erasures in the restored store, and rebuild its search tokens.
+
+Each step can be repeated. After a crash before the end of step 4, the books service refuses to
+start or raises an alert, and running the restore again completes it.
+"""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from sqlalchemy import Connection, inspect, select
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.services.books import key_reconciliation
+from tallystick.services.books.backup.creation import identity_of
+from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, read_manifest, verify
+from tallystick.services.books.backup.sqlite_store import inherit_owner
+from tallystick.services.books.backup.stores import Store, store_at
+from tallystick.services.books.database import open_database
+from tallystick.services.books.key_reconciliation import Repaired
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.personal_data.key_database import Keys, SqliteKeys
+from tallystick.services.personal_data.key_merge import merge, open_key_backup
+from tallystick.services.personal_data.key_upgrade import belongs_to
+from tallystick.services.personal_data.record_kinds import Kind
+from tallystick.services.personal_data.tables import ERASED, LINKS, erased
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """What to restore from."""
+
+    folder: Path
+    keys_file: Path | None = None
+    """A key backup to use instead of the one that the manifest names; it may be a later one."""
+    erased: Collection[PersonId] = ()
+    """Further ids to erase, from erasure certificates."""
+    keys_only: bool = False
+    """Keep the current store."""
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """The result of a restore."""
+
+    repaired: Repaired
+    previous_store: Path | None
+    """Where the replaced SQLite file was kept."""
+    knew_erasures: bool
+    """False if the key database and the store were both lost, or were created after that loss."""
+
+
+async def restore(
+    url: str, vault: Vault, genesis: Genesis, kinds: Sequence[Kind], source: Source
+) -> Restored:
+    """Restore the store at `url` and the key database of `vault`.
+
+    Raises:
+        OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
+    """
+    store, manifest = store_at(url), read_manifest(source.folder)
+    if manifest.network != genesis_hash(genesis).hex():
+        raise OperationalError(f"{source.folder} is a backup of the books of another network")
+    previous, knew = await asyncio.to_thread(_put_back, store, vault, manifest, source)
+    books = Books(open_database(url), genesis, vault=vault)
+    try:
+        await key_reconciliation.prepare(books)
+        return Restored(await key_reconciliation.repair(books, kinds, wait_s=0), previous, knew)
+    finally:
+        await books.database.close()
+
+
+def _put_back(
+    store: Store, vault: Vault, manifest: Manifest, source: Source
+) -> tuple[Path | None, bool]:
+    secret, store_file = manifest.store_secret, source.folder / STORE_FILES[manifest.engine]
+    if not source.keys_only:
+        if manifest.engine != store.engine:
+            raise OperationalError(
+                f"the backup is of a {manifest.engine} store, but `database` is {store.engine}"
+            )
+        verify(store_file, manifest.store_sha256)
+    with ExitStack() as stack:
+        keys_file = _keys_file(manifest, source)
+        backup = None
+        if secret is not None and keys_file is not None:
+            backup = stack.enter_context(open_key_backup(keys_file, secret))
+        stack.enter_context(store.offline())
+        has_keys = vault.keys.exists()
+        if has_keys:
+            _require_intact(vault.keys)
+        is_paired = has_keys and vault.keys.read(lambda keys: belongs_to(keys, secret))
+        logged = _erasures_in(store, secret, source)
+        if secret is not None:
+            if backup is not None:
+                _merge_keys(vault, backup, has_keys)
+            elif not is_paired:
+                raise OperationalError(
+                    f"neither this store's key database nor the backup's {manifest.keys_file}"
+                    " exists. Name this or any later key backup with --keys"
+                )
+            vault.begin(secret)
+            key_reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
+        previous = None if source.keys_only else store.replace(store_file)
+        return previous, is_paired or logged is not None
+
+
+def _keys_file(manifest: Manifest, source: Source) -> Path | None:
+    """Return the key backup to merge; None if it has been deleted, as old ones must be."""
+    if source.keys_file is not None:
+        source.keys_file.stat()
+        return source.keys_file
+    if manifest.keys_file is None or not (path := source.folder / manifest.keys_file).exists():
+        return None
+    verify(path, manifest.keys_sha256)
+    return path
+
+
+def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[PersonId] | None:
+    """Return the erasure log of the current store; None if that store is lost."""
+    _, current = store.peek(identity_of) or (None, None)
+    if current is not None and current == secret:
+        return store.peek(_erasure_log)
+    if source.keys_only:
+        raise OperationalError("--keys-only requires the store that the backup was made from")
+    if current is not None and store.peek(_has_records):
+        raise OperationalError(
+            "the current store is not the one that the backup was made from, and it has records of"
+            " its own. Check --config, or move that store away first"
+        )
+    return None
+
+
+def _erasure_log(connection: Connection) -> set[PersonId]:
+    return erased(connection) if inspect(connection).has_table(ERASED.name) else set()
+
+
+def _has_records(connection: Connection) -> bool:
+    tables = (LINKS, REFERENCES, NOTES, WEBHOOKS)
+    return any(connection.execute(select(table).limit(1)).first() for table in tables)
+
+
+def _require_intact(keys: Keys) -> None:
+    if isinstance(keys, SqliteKeys) and not keys.is_intact():
+        raise OperationalError(
+            f"the key database {keys.where} is corrupt. Move it away, run the restore again, and"
+            " then delete it"
+        )
+
+
+def _merge_keys(vault: Vault, backup: Connection, has_keys: bool) -> None:
+    keys = vault.keys
+    if isinstance(keys, SqliteKeys) and not has_keys:
+        keys.path.with_name(keys.path.name + "-journal").unlink(missing_ok=True)
+        keys.path.touch(0o600)
+        inherit_owner(keys.path, keys.path.parent)
+    merge(keys, backup)

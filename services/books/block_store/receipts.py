@@ -1,0 +1,126 @@
+"""Receipts of every payment for ever, from the blocks that the books keep: the same as a node's, and no node is asked.
+
+    receipt = receipt_at(connection, Place(48_210, 17))
+
+A block that is not the last of its run is anchored in the last one's history, as a node does it for blocks that were certified together.
+"""
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
+from tallystick.network.proofs.receipts import (
+    OUTCOME,
+    Anchor,
+    BlockProof,
+    Receipt,
+    item_of,
+    receipt_of,
+)
+from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.hashing import leaf_hashes
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.sync.block_ranges import BlockRun, RunBlock
+from tallystick.services.books.block_store.block_ranges import record_run, steps_to
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.tables import GENERATIONS, tables_of
+
+
+def receipt_at(connection: Connection, place: Place) -> Receipt:
+    """The receipt of the transaction at a place. `Refused(NOT_FOUND)` if there is none."""
+    return Receipts(connection).at(place)
+
+
+class Receipts:
+    """For whoever wants many: those of one block, or of neighbouring blocks, cost little more than one if they are asked for in order."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._run: BlockRun | None = None
+        self._block: _Block | None = None
+
+    def at(self, place: Place) -> Receipt:
+        """See `receipt_at`."""
+        block = self._block
+        if block is None or block.proof.header.height != place.height:
+            block = self._block = self._opened(place.height)
+        ordered = block.ordered(place.index)
+        if ordered is not None:
+            return block.receipt(place.index, ordered)
+        began = self._began_at(block.digest_of(place.index))
+        return block.receipt(place.index, self._body(began))
+
+    def block_proof(self, height: int) -> BlockProof:
+        """Return what all receipts of a block share: the proof that the members certified it."""
+        return self._opened(height).proof
+
+    def _began_at(self, digest: bytes) -> Place:
+        """Return where a payment began to wait, whose end is what somebody wants a receipt of."""
+        current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+        waits = tables_of(self._connection.execute(current).scalar_one()).waits.c
+        began = select(waits.position).where(waits.digest == digest)
+        return place_at(self._connection.execute(began).scalar_one())
+
+    def _body(self, place: Place) -> bytes:
+        """Return the signed bytes of the transaction that was ordered at this place."""
+        run = record_run(self._connection, place.height)
+        return run.blocks[place.height - _first(run)].bodies[place.index]
+
+    def block(self, height: int) -> BlockProof:
+        """What proves a block that the books have."""
+        return self._opened(height).proof
+
+    def _opened(self, height: int) -> "_Block":
+        run = self._run
+        if run is None or not _first(run) <= height <= run.blocks[-1].header.height:
+            run = self._run = record_run(self._connection, height)
+        epochs = steps_to(self._connection, run.certificate.epoch)
+        found = run.blocks[height - _first(run)]
+        proof = BlockProof(
+            found.header, found.result, run.certificate, _anchor(run, height), epochs
+        )
+        return _Block(found, proof)
+
+
+class _Block:
+    """One block with its trees."""
+
+    def __init__(self, block: RunBlock, proof: BlockProof) -> None:
+        self.proof = proof
+        self._block = block
+        self._bodies = Tree(leaf_hashes(block.bodies))
+        self._outcomes = Tree(leaf_hashes(block.outcomes))
+
+    def ordered(self, index: int) -> bytes | None:
+        """Return the signed bytes behind this outcome; None if it ends a payment that an earlier block ordered."""
+        if not 0 <= index < len(self._block.outcomes):
+            height = self.proof.header.height
+            raise Refused(RejectReason.NOT_FOUND, f"Block {height} has no transaction {index}.")
+        return self._block.bodies[index] if index < len(self._block.bodies) else None
+
+    def digest_of(self, index: int) -> bytes:
+        """Return the digest of the transaction that this outcome is about."""
+        return OUTCOME.decode_own(self._block.outcomes[index]).digest
+
+    def receipt(self, index: int, body: bytes) -> Receipt:
+        """Return the receipt of this outcome; `body`: the signed bytes of its transaction."""
+        block, own = self._block, index < len(self._block.bodies)
+        paths = self._bodies.path(index) if own else (), self._outcomes.path(index)
+        findings = block.findings[index] if own and block.findings else b""
+        item = item_of(block.outcomes[index], *paths, findings)
+        return receipt_of(body, self.proof, item)
+
+
+def _first(run: BlockRun) -> int:
+    return run.blocks[0].header.height
+
+
+def _anchor(run: BlockRun, height: int) -> Anchor | None:
+    """How the run's last block covers this one; None if it is that block."""
+    last = run.blocks[-1]
+    size = last.header.height
+    if height == size:
+        return None
+    links = [link_of(block.header, block.result) for block in run.blocks[:-1]]
+    history = Log([leaf_hash(link) for link in links], _first(run), run.peaks)
+    return Anchor(last.header, last.result, history.path(height, size))

@@ -1,0 +1,73 @@
+"""Makes a folder for the books of a network: their TLS key, the token by which they read, and `books.toml`."""
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from tallystick.network.transport.tls import make_identity
+from tallystick.network.wire.errors import OperationalError
+
+NAME: Final = "books"
+
+_FILE = """\
+# The books: history, statements, streams and pages. Paths are relative to this file; docs/guides/history-and-statements.md names every setting.
+name = "{name}"
+network = "{network}"
+token = "{token}"               # scope read:all: by it the books read blocks from the nodes
+jwks = "{jwks}"
+tls_key = "keys/tls.key"
+tls_certificate = "keys/tls.crt"
+api_host = "{host}"
+api_port = {port}
+database = "sqlite:///books.sqlite"   # or postgresql://USER@HOST/NAME
+time_zone = "UTC"               # in which a day begins at midnight
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class BooksPlan:
+    """Where they lie, what they read, where they listen."""
+
+    folder: Path
+    network: Path
+    token: Path
+    jwks: Path
+    port: int
+    host: str = "127.0.0.1"
+    name: str = NAME
+
+
+def found_books(plan: BooksPlan) -> dict[str, object]:
+    """Write the folder. Returns its entry under `books` in network.json, by which wallets find it."""
+    keys = plan.folder / "keys"
+    keys.mkdir(parents=True, mode=0o700, exist_ok=True)
+    for path in (plan.network, plan.token, plan.jwks):
+        if any(each in str(path) for each in ('"', "\\", "\n")):
+            raise OperationalError(f"{path}: a path in books.toml has no quotes or backslashes")
+    pin = make_identity(plan.name, keys / "tls.key", keys / "tls.crt", _hosts(plan.host))
+    text = _FILE.format(
+        name=plan.name,
+        network=_seen_from(plan.folder, plan.network),
+        token=_seen_from(plan.folder, plan.token),
+        jwks=_seen_from(plan.folder, plan.jwks),
+        host=plan.host,
+        port=plan.port,
+    )
+    (plan.folder / "books.toml").write_text(text, "utf-8")
+    host = f"[{plan.host}]" if ":" in plan.host else plan.host
+    return {
+        "name": plan.name,
+        "url": f"https://{host}:{plan.port}",
+        "tls_key_hash": pin.hex(),
+        "certificate": _seen_from(plan.network.parent, keys / "tls.crt"),
+    }
+
+
+def _hosts(host: str) -> tuple[str, ...]:
+    usual = ("localhost", "127.0.0.1", "::1")
+    return usual if host in usual else (*usual, host)
+
+
+def _seen_from(folder: Path, path: Path) -> str:
+    return os.path.relpath(path.resolve(), folder.resolve())

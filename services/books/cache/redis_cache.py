@@ -1,0 +1,105 @@
+"""Entries in a Redis that several servers of the books share. It is never waited for long, and never needed.
+
+Reading an entry takes one round trip. Entries are written by a thread of their own, so no answer waits for that. After an error Redis is
+left alone for `REST_S`: while it is down, slow, full or read-only, the books answer as without it.
+"""
+
+import time
+from queue import Empty, Full, Queue
+from threading import Thread
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from tallystick.server.ratelimit.redis_address import RedisAddress, fault_words, redis_faults
+from tallystick.services.books.cache.encryption import Seal
+from tallystick.services.books.cache.metrics import CacheMeters
+
+if TYPE_CHECKING:
+    from redis import Redis
+
+KEPT_S: Final = 3_600
+"""After which Redis forgets an entry that was not written again."""
+REST_S: Final = 1.0
+WAITING_MAX: Final = 256
+"""Entries that wait to be written; more are dropped."""
+TOGETHER_MAX: Final = 32
+"""Entries written in one round trip."""
+
+log = structlog.get_logger("tallystick.books")
+
+
+class SharedEntries:
+    """The Redis behind one server's memory."""
+
+    def __init__(self, address: RedisAddress, seal: Seal, meters: CacheMeters) -> None:
+        self._redis: Redis = address.client()
+        self._faults = redis_faults()
+        self._seal = seal
+        self._meters = meters
+        self._rests_until_s = 0.0
+        self._failing: set[str] = set()
+        """What Redis has failed to do and not done since: a full one still reads."""
+        self._waiting: Queue[tuple[bytes, bytes]] = Queue(WAITING_MAX)
+        Thread(target=self._write, name="books-cache", daemon=True).start()
+
+    def get(self, question: bytes) -> bytes | None:
+        """Return the answer that is kept for a question, if there is one that we wrote and Redis gives it quickly."""
+        if time.monotonic() < self._rests_until_s:
+            return None
+        name = self._seal.name_of(question)
+        try:
+            found = self._redis.get(name)
+        except self._faults as error:
+            self._failed(error, "read")
+            return None
+        self._answered("read")
+        if not isinstance(found, bytes):
+            return None
+        opened = self._seal.opened(name, found)
+        if opened is None:
+            self._meters.refused.inc()
+        return opened
+
+    def put(self, question: bytes, answer: bytes) -> None:
+        """Have an answer written soon."""
+        try:
+            self._waiting.put_nowait((question, answer))
+        except Full:
+            self._meters.dropped.inc()
+
+    def _write(self) -> None:
+        while True:
+            entries = [self._waiting.get()]
+            while len(entries) < TOGETHER_MAX:
+                try:
+                    entries.append(self._waiting.get_nowait())
+                except Empty:
+                    break
+            if time.monotonic() < self._rests_until_s:
+                self._meters.dropped.inc(len(entries))
+                continue
+            try:
+                pipeline = self._redis.pipeline(transaction=False)
+                for question, answer in entries:
+                    name = self._seal.name_of(question)
+                    pipeline.set(name, self._seal.sealed(name, answer), ex=KEPT_S)
+                pipeline.execute()
+            except self._faults as error:
+                self._meters.dropped.inc(len(entries))
+                self._failed(error, "write")
+            else:
+                self._answered("write")
+
+    def _failed(self, error: Exception, what: str) -> None:
+        self._meters.errors.inc()
+        self._rests_until_s = time.monotonic() + REST_S
+        if not self._failing:
+            log.warning("the books answer without their cache", why=fault_words(error))
+        self._failing.add(what)
+
+    def _answered(self, what: str) -> None:
+        if what in self._failing:
+            self._failing.discard(what)
+            if not self._failing:
+                log.info("the books' cache answers again")

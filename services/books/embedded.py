@@ -1,0 +1,66 @@
+"""The books on the event loop of whoever starts them, server and follower together: for tests of apps.
+
+In production they are two processes (`processes`).
+"""
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.common.background_tasks import in_background
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import load_config
+from tallystick.services.books.database import Database
+from tallystick.services.books.historical_proofs.worker import keep_proving
+from tallystick.services.books.http_server import BooksServer, server_of
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import AGAIN_S
+from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.books.tables import GENERATIONS
+
+LAG_S_MAX: Final = 20.0
+"""Far more than books lag on a busy machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunningBooks:
+    """What runs."""
+
+    server: BooksServer
+    database: Database
+    following: asyncio.Task[None]
+    proving: asyncio.Task[None]
+    stopping: asyncio.Event
+
+    async def come_to(self, height: int) -> None:
+        """Return once they have this block, follow no more, or `LAG_S_MAX` are over."""
+        asked = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
+        ends_s = time.monotonic() + LAG_S_MAX
+        while not self.following.done() and time.monotonic() < ends_s:
+            with suppress(OperationalError):  # they have not begun
+                if (await self.database.read(lambda db: db.scalar(asked)) or 0) >= height:
+                    return
+            await asyncio.sleep(AGAIN_S)
+
+    async def stop(self) -> None:
+        self.stopping.set()
+        self.proving.cancel()
+        await asyncio.wait([self.following, self.proving])
+        await self.server.stop()
+        await self.database.close()
+
+
+async def start_books(source: Path) -> RunningBooks:
+    """Start the books that `source`, a books.toml, describes."""
+    config = load_config(source)
+    database, stopping = open_books(config, source), asyncio.Event()
+    server = await server_of(config, source, database)
+    await server.start()
+    following = in_background(follow(config, database, stopping), "books")
+    proving = in_background(keep_proving(source, database), "proofs of the past")
+    return RunningBooks(server, database, following, proving, stopping)

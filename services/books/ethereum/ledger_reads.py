@@ -1,0 +1,354 @@
+"""Implements `network.ethereum.ledger_port.Reads` on one look at the books, for one viewer.
+
+Payments stand in the tables with the last 8 bytes of their digest; the whole ones come from the blocks' records (`digests`).
+What somebody may see says `seeing`, as everywhere in the books.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_column, or_, select
+
+from tallystick.network.ethereum.addresses import Holder, several
+from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
+from tallystick.network.ethereum.json_objects import NOBODY
+from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, ShownPayment, Wanted
+from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
+from tallystick.network.proofs.receipts import INTERIM, Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.cursor import Place, first_of, last_of, place_at
+from tallystick.services.books.ethereum.account_cache import Holders, balance_now
+from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.projection.decoded_transactions import ISSUE, PAYMENT, TRANSFER
+from tallystick.services.books.queries import usage
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.running_totals import standing
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.tables import id_end
+from tallystick.services.books.unknown_entries import is_known
+from tallystick.services.books.view_models import Usage
+from tallystick.services.books.visibility import SEEN, Shown, Viewer
+
+LOOKED_MAX: Final = 100_000
+"""Payments that one question reads to find its logs."""
+_STRANGERS: Final = (RejectReason.WRONG_KEYS.number, RejectReason.UNKNOWN_ACCOUNT.number)
+"""Anybody can have such bytes ordered: they say nothing about the payment with that digest."""
+_PAYER, _PAYEE = 0, 1
+
+
+class LedgerReads:
+    """For the time of one look."""
+
+    def __init__(
+        self, look: Look, viewer: Viewer, digests: Digests, holders: Holders | None = None
+    ) -> None:
+        self._look = look
+        self._viewer = viewer
+        self._digests = digests
+        self._holders = holders or Holders()
+
+    @property
+    def height(self) -> int:
+        """See `Reads`, as for the others."""
+        return self._look.as_of.height
+
+    # -- accounts ------------------------------------------------------------------------------------------------------
+
+    def holder_at(self, address: bytes) -> Holder | None:
+        found = self._holders.find(self._look, address)
+        return None if found is None else found.holder
+
+    def spent_by(self, address: bytes) -> Sequence[Holder]:
+        rows = self._look.connection.execute(self._spent([address]))
+        return [Holder(row.account, row.address) for row in rows]
+
+    # -- blocks and payments -------------------------------------------------------------------------------------------
+
+    def block(self, which: int | bytes) -> Block | None:
+        blocks = self._look.tables.blocks
+        parents = blocks.alias()
+        column = blocks.c.link if isinstance(which, bytes) else blocks.c.height
+        found = self._look.connection.execute(
+            select(blocks.c.height, blocks.c.link, parents.c.link, blocks.c.time_ms)
+            .select_from(blocks.outerjoin(parents, parents.c.height == blocks.c.height - 1))
+            .where(column == which)
+        ).one_or_none()
+        if found is None:
+            return None
+        height, link, parent, time_ms = found
+        return Block(height, link, parent or bytes(32), time_ms)
+
+    def payments_in(self, height: int) -> Sequence[ShownPayment]:
+        position = self._look.tables.payments.c.position
+        within = position.between(first_of(height), last_of(height))
+        return self._payments(self._rows(within).order_by(position))
+
+    def payment(self, digest: bytes) -> ShownPayment | None:
+        same_end = self._look.tables.payments.c.digest_end == id_end(digest)
+        found = self._payments(self._rows(same_end))
+        return next((each for each in found if each.digest == digest), None)
+
+    def opened(self, account: bytes) -> tuple[int, int] | None:
+        accounts = self._look.tables.accounts.c
+        position = self._look.connection.execute(
+            select(accounts.opened).where(accounts.account == account)
+        ).scalar()
+        if not position:  # nobody's, or one of the genesis document
+            return None
+        place = place_at(position)
+        return place.height, place.index
+
+    def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
+        position = self._look.tables.payments.c.position
+        wanted = position.in_([Place(*each).position for each in places])
+        rows = self._look.connection.execute(self._rows(wanted).order_by(position)).all()
+        receipts = Receipts(self._look.connection)
+        found = [receipts.at(place_at(row.position)) for row in rows if self._may_have_receipt(row)]
+        blocks = [receipts.block(each) for each in heights if 0 < each <= self.height]
+        return PAYMENT_PROOFS.encode(proofs_of(found, blocks))
+
+    def _may_have_receipt(self, row: Row[Any]) -> bool:
+        side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        return self._may_see(row) and Shown.RECEIPT in SEEN[side]
+
+    def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
+        payments = self._look.tables.payments.c
+        within = payments.position.between(first_of(wanted.first), last_of(wanted.last))
+        found = self._rows(within, payments.status == int(Status.SETTLED))
+        matching = self._matching(wanted)
+        if matching is None or wanted.last < wanted.first:
+            return ()
+        payers, payees, codes = matching
+        if payees is not None:
+            found = found.where(self._stands_in(payees, _PAYEE, wanted))
+        elif payers and NOBODY not in (wanted.payers or ()):
+            found = found.where(self._stands_in(payers, _PAYER, wanted))
+        elif self.reach(wanted.first, wanted.last) < wanted.last:
+            raise RpcError(
+                TOO_MUCH,
+                f"These blocks have more than {LOOKED_MAX:,} payments: ask for fewer blocks, or name an account.",
+            )
+        if payers is not None:
+            issued = payments.kind == ISSUE if NOBODY in (wanted.payers or ()) else false()
+            paid = and_(payments.kind != ISSUE, payments.payer.in_(payers))
+            found = found.where(or_(issued, paid))
+        if codes is not None:
+            found = found.where(payments.asset.in_(codes))
+        rows = self._look.connection.execute(
+            found.order_by(payments.position).limit(LOGS_MAX + 1)
+        ).all()
+        if len(rows) > LOGS_MAX and wanted.first < wanted.last:
+            raise RpcError(
+                TOO_MUCH, f"These are more than {LOGS_MAX:,} logs: ask for fewer blocks."
+            )
+        return self._read(rows)
+
+    def reach(self, first: int, last: int) -> int:
+        position = self._look.tables.payments.c.position
+        beyond = self._look.connection.execute(
+            select(position)
+            .where(position.between(first_of(first), last_of(last)))
+            .order_by(position)
+            .offset(LOOKED_MAX)
+            .limit(1)
+        ).scalar()
+        return last if beyond is None else max(first, place_at(beyond).height - 1)
+
+    def _matching(self, wanted: Wanted) -> tuple[Any, Any, Any] | None:
+        """Numbers of payers, payees and assets, None for any; None if nothing can match."""
+        table = self._look.tables.assets.c
+        codes = wanted.assets
+        assets = None
+        if codes is not None:
+            chosen = select(table.number).where(table.code.in_(sorted(codes)))
+            assets = list(self._look.connection.scalars(chosen))
+        payers, payees = self._numbers(wanted.payers), self._numbers(wanted.payees)
+        nobody_paid = payers == [] and NOBODY not in (wanted.payers or ())
+        return None if nobody_paid or payees == [] or assets == [] else (payers, payees, assets)
+
+    def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
+        """Of the accounts that these addresses stand for, as `addresses.found_at` has it. `RpcError` for one that could mean several."""
+        if addresses is None:
+            return None
+        accounts = self._look.tables.accounts.c
+        wanted = sorted(addresses)
+        rows = self._look.connection.execute(
+            select(accounts.number, accounts.address, accounts.account).where(
+                or_(accounts.address.in_(wanted), accounts.account.in_(wanted))
+            )
+        ).all()
+        known = {each for row in rows for each in (row.address, row.account)}
+        numbers = {row.number for row in rows}
+        spent: dict[bytes, list[Row[Any]]] = {}
+        for row in self._look.connection.execute(self._spent(addresses - known - {NOBODY})):
+            spent.setdefault(row.spender, []).append(row)
+        for address, found in spent.items():
+            if len(found) > 1:
+                raise several(address, [Holder(row.account, row.address) for row in found])
+            numbers.add(found[0].number)
+        return sorted(numbers)
+
+    def _spent(self, addresses: Collection[bytes]) -> Select[Any]:
+        """The accounts that the keys of these addresses can spend from alone, the oldest first."""
+        accounts, keys = self._look.tables.accounts, self._look.tables.keys
+        return (
+            select(
+                keys.c.address.label("spender"),
+                accounts.c.number,
+                accounts.c.account,
+                accounts.c.address,
+            )
+            .select_from(keys.join(accounts, accounts.c.number == keys.c.account))
+            .where(keys.c.address.in_(sorted(addresses)))
+            .order_by(accounts.c.number)
+        )
+
+    def _stands_in(self, accounts: list[int], side: int, wanted: Wanted) -> ColumnElement[bool]:
+        """Payments that have an entry in one of these accounts: the index finds them without reading the others."""
+        entries = self._look.tables.entries.c
+        assets = select(self._look.tables.assets.c.number)
+        position = self._look.tables.payments.c.position
+        return position.in_(
+            select(entries.position).where(
+                entries.account.in_(accounts),
+                entries.asset.in_(assets),
+                entries.position.between(first_of(wanted.first), last_of(wanted.last)),
+                entries.side == side,
+            )
+        )
+
+    def _rows(self, *which: ColumnElement[bool]) -> Select[Any]:
+        """Payments with a final outcome that the viewer may know of."""
+        tables = self._look.tables
+        payments, assets, blocks = tables.payments, tables.assets, tables.blocks
+        payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
+        columns = payments.c
+        joined = (
+            payments.join(payers, payers.c.number == columns.payer)
+            .join(payees, payees.c.number == columns.payee)
+            .join(assets, assets.c.number == columns.asset)
+            .join(blocks, blocks.c.height == height_in(columns.position))
+        )
+        return (
+            select(
+                columns.position,
+                columns.kind,
+                columns.status,
+                columns.amount_minor,
+                assets.c.code,
+                blocks.c.link,
+                blocks.c.time_ms,
+                payers.c.account.label("payer"),
+                payers.c.participant.label("payer_bank"),
+                func.coalesce(payers.c.address, payers.c.account).label("payer_address"),
+                payees.c.account.label("payee"),
+                payees.c.participant.label("payee_bank"),
+                func.coalesce(payees.c.address, payees.c.account).label("payee_address"),
+            )
+            .select_from(joined)
+            .where(
+                *which,
+                columns.kind.in_((ISSUE, TRANSFER, PAYMENT)),
+                columns.status.not_in([int(each) for each in INTERIM]),
+                columns.reason.not_in(_STRANGERS),
+                is_known(payments),
+                *self._visible(payers.c, payees.c),
+            )
+        )
+
+    def _visible(self, payers: Any, payees: Any) -> Iterable[ColumnElement[bool]]:
+        """What `_may_see` lets through, so that the others are not read."""
+        viewer = self._viewer
+        if viewer.everything:
+            return ()
+        if viewer.bank is not None:
+            return (or_(payers.participant == viewer.bank, payees.participant == viewer.bank),)
+        accounts = sorted(viewer.accounts)
+        return (or_(payers.account.in_(accounts), payees.account.in_(accounts)),)
+
+    def _payments(self, statement: Select[Any]) -> list[ShownPayment]:
+        return self._read(self._look.connection.execute(statement).all())
+
+    def _read(self, rows: Sequence[Row[Any]]) -> list[ShownPayment]:
+        found = []
+        for row in rows:
+            place = place_at(row.position)
+            if self._may_see(row):
+                found.append(
+                    ShownPayment(
+                        digest=self._digests.at(self._look.connection, place),
+                        height=place.height,
+                        index=place.index,
+                        link=row.link,
+                        time_ms=row.time_ms,
+                        payer=row.payer_address,
+                        payee=row.payee_address,
+                        asset=row.code,
+                        amount_minor=row.amount_minor,
+                        settled=row.status == Status.SETTLED,
+                        issued=row.kind == ISSUE,
+                    )
+                )
+        return found
+
+    def _may_see(self, row: Row[Any]) -> bool:
+        side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        settled = row.status == Status.SETTLED
+        return (Shown.SETTLED if settled else Shown.UNSETTLED) in SEEN[side]
+
+    # -- money ---------------------------------------------------------------------------------------------------------
+
+    def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
+        known = self._holders.find(self._look, holder.account)
+        if known is None or not self._viewer.owns(holder.account, known.participant):
+            raise Refused(RejectReason.FOREIGN_ACCOUNT)
+        number = self._holders.asset(self._look, asset)
+        now = balance_now(self._look, known.number, number) if height == self.height else None
+        if now is not None:
+            return now
+        return standing(self._look, known.number, number, last_of(height)).balance_minor
+
+    def supply_minor(self, asset: str, height: int) -> int:
+        payments = self._look.tables.payments.c
+        issued = self._look.connection.execute(
+            select(func.sum(payments.amount_minor)).where(
+                payments.kind == literal_column(str(ISSUE)),  # as the index says it
+                payments.asset == self._holders.asset(self._look, asset),
+                payments.position <= last_of(height),
+                payments.status == int(Status.SETTLED),
+            )
+        ).scalar()
+        return int(issued or 0)
+
+    def fault(
+        self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
+    ) -> RejectReason | None:
+        if payer is None:
+            return None
+        if payer.account == payee.account:
+            return RejectReason.SAME_ACCOUNT
+        try:
+            if self.balance_minor(payer, asset, self.height) < amount_minor:
+                return RejectReason.INSUFFICIENT_FUNDS
+        except Refused:
+            return None  # somebody else's account: its balance is not for this caller
+        if self._viewer.is_customer:
+            return None  # what the rules say to him he hears from his bank
+        used = [
+            each
+            for each in usage(self._look, self._viewer, payer.account)
+            if each.asset.code == asset
+        ]
+        return _ruled(used[0], amount_minor) if used else None
+
+
+def _ruled(used: Usage, amount_minor: int) -> RejectReason | None:
+    """Which rule would stop a payment."""
+    if amount_minor <= used.headroom_minor:
+        return None
+    if used.cap_minor is None or used.limit_minor is None:
+        return RejectReason.MISSING_RULE
+    over_cap = amount_minor > used.cap_minor
+    return RejectReason.CAP_PER_PAYMENT if over_cap else RejectReason.ROLLING_TOTAL

@@ -1,0 +1,34 @@
+"""Ethereum's JSON-RPC as a route of the books' own interface: what `tallystick.web3.Provider` reads from."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.server.http.middleware import Handler
+from tallystick.server.http.route import Route
+from tallystick.services.books.api.dependencies import BooksParts, viewer_in
+from tallystick.services.books.api.query_parameters import min_height
+from tallystick.services.books.api.routes import READERS
+from tallystick.services.books.ethereum.rpc_handler import Answering
+
+ETHEREUM: Final = Route(
+    "ethereum",
+    "POST",
+    "/v1/ethereum",
+    READERS,
+    "Ethereum's JSON-RPC over what you may see: assets as ERC-20 contracts, payments as their transactions.",
+    None,
+)
+
+
+def ethereum_handlers(parts: BooksParts) -> Mapping[str, Handler]:
+    """The handler of `ETHEREUM`, by its name."""
+    answering = Answering(parts.books, parts.watch, parts.version)
+
+    async def answer(request: web.Request) -> web.Response:
+        body = await request.read()
+        found = await answering.answer(viewer_in(request), body, min_height(request))
+        return web.Response(body=found, content_type="application/json")
+
+    return {ETHEREUM.name: answer}

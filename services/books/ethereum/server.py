@@ -1,0 +1,138 @@
+"""The web3 server: JSON-RPC over HTTPS and WebSocket, for explorers, wallets and programs in any language.
+
+Decided here: who speaks. Many clients take nothing but an address, so the token may be its path, and no path is ever logged; a header or a
+client certificate do as well. Pages of other sites may ask if they have a token: the browser adds nothing of its own (CORS without
+credentials). Not here: what is answered (`answering`), subscriptions (`subscriptions`).
+"""
+
+from typing import Final
+
+import structlog
+from aiohttp import hdrs, web
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.metrics import metrics_answer
+from tallystick.server.auth.tokens import Principal
+from tallystick.server.http import request_ids
+from tallystick.server.http.connection import set_headers
+from tallystick.server.http.error_responses import problem, problem_of
+from tallystick.server.http.middleware import FRONT, Front
+from tallystick.services.books.api.query_parameters import min_height
+from tallystick.services.books.api.routes import ROUTES
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.ethereum import bounds
+from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_route import ETHEREUM
+from tallystick.services.books.ethereum.subscriptions import Listeners, listen
+
+log = structlog.get_logger("tallystick.books")
+
+ANSWERING: web.AppKey[Answering] = web.AppKey("answering", Answering)
+LISTENERS: web.AppKey[Listeners] = web.AppKey("listeners", Listeners)
+REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
+METRICS: Final = next(route for route in ROUTES if route.name == "metrics")
+"""Who may read them: the same as at the books."""
+_NAMED_PATH: Final = r"/{token:[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+}"
+_CORS: Final = {
+    hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
+    hdrs.ACCESS_CONTROL_ALLOW_METHODS: "POST",
+    hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "Authorization, Content-Type",
+    hdrs.ACCESS_CONTROL_MAX_AGE: "86400",
+}
+HINT: Final = "This address speaks Ethereum's JSON-RPC: POST a request, or open a WebSocket."
+
+
+def make_app(front: Front, answering: Answering, registry: CollectorRegistry) -> web.Application:
+    """The application. It has none of the usual frame's middlewares: they would log a failing request's path. `registry`: what `/metrics`
+    shows."""
+    app = web.Application(client_max_size=bounds.BODY_BYTES_MAX)
+    app[FRONT] = front
+    app[ANSWERING] = answering
+    app[LISTENERS] = Listeners()
+    app[REGISTRY] = registry
+    app.router.add_get("/metrics", _metrics)
+    for path in ("/", _NAMED_PATH):
+        app.router.add_post(path, _answer)
+        app.router.add_get(path, _listen, allow_head=False)
+        app.router.add_options(path, _allow)
+    app.on_response_prepare.append(_set_headers)
+    app.on_shutdown.append(_end_listening)
+    return app
+
+
+def speaker(request: web.Request) -> Principal:
+    """Who speaks, as his token and the files of keys are now. `Refused` if he may not read."""
+    front, token = request.app[FRONT], request.match_info.get("token")
+    if token is None:
+        return front.gate.admit(request, ETHEREUM) or _nobody()
+    tokens = None if front.credentials is None else front.credentials.tokens
+    principal = _nobody() if tokens is None else tokens.principal(token)
+    if not principal.scopes & (ETHEREUM.scopes or frozenset()):
+        raise Refused(RejectReason.FORBIDDEN, "This token reads nothing.")
+    return principal
+
+
+def _nobody() -> Principal:
+    raise Refused(RejectReason.UNAUTHENTICATED)
+
+
+async def _metrics(request: web.Request) -> web.Response:
+    front = request.app[FRONT]
+    try:
+        front.gate.admit(request, METRICS)
+    except Refused as refused:
+        return problem_of(refused, front.voice)
+    return metrics_answer(request, request.app[REGISTRY])
+
+
+async def _answer(request: web.Request) -> web.StreamResponse:
+    voice = request.app[FRONT].voice
+    request_ids.begin(request.headers)
+    try:
+        principal = speaker(request)
+        quotas = request.app[FRONT].quotas
+        await quotas.admit_request(principal.name, principal.participant, ETHEREUM.name)
+        body, least = await request.read(), min_height(request)
+        found = await request.app[ANSWERING].answer(viewer_of(principal), body, least)
+    except Refused as refused:
+        return problem_of(refused, voice)
+    except web.HTTPRequestEntityTooLarge:
+        sentence = f"A request has up to {bounds.BODY_BYTES_MAX} bytes."
+        return problem(RejectReason.OVERSIZED, sentence, status=413)
+    except (ConnectionError, web.RequestPayloadError):
+        return problem(RejectReason.BAD_REQUEST, "The body ended early.")
+    except Exception:
+        log.exception("a JSON-RPC request failed")
+        return problem(RejectReason.NOT_READY, voice.failed, status=500)
+    return web.Response(body=found, content_type="application/json")
+
+
+async def _listen(request: web.Request) -> web.StreamResponse:
+    voice = request.app[FRONT].voice
+    request_ids.begin(request.headers)
+    if request.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
+        return problem(RejectReason.BAD_REQUEST, HINT)
+    try:
+        return await listen(
+            request, lambda: speaker(request), request.app[ANSWERING], request.app[LISTENERS]
+        )
+    except Refused as refused:
+        return problem_of(refused, voice)
+    except web.HTTPException:
+        return problem(RejectReason.BAD_REQUEST, "This is no WebSocket of version 13.")
+
+
+async def _allow(_: web.Request) -> web.Response:
+    """A browser's question before a page of another site may ask anything."""
+    return web.Response(status=204)
+
+
+async def _set_headers(_: web.Request, response: web.StreamResponse) -> None:
+    set_headers(response)
+    response.headers.update(_CORS)
+
+
+async def _end_listening(app: web.Application) -> None:
+    await app[LISTENERS].close()

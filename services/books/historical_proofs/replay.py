@@ -1,0 +1,170 @@
+"""Executes the ledger again from genesis, with the blocks that the books keep, and keeps proofs of accounts on the way.
+
+A node proves its newest state only. But what a block does never changes: whoever executes all blocks up to a height has the state whose root the
+members certified there, and can prove every account in it. Each block must give the certified link, or the work ends there.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.proofs.state_map import blind_of
+from tallystick.network.proofs.state_proof import StateProof
+from tallystick.network.proofs.state_records import FORMAT, ProvenRecord
+from tallystick.network.proofs.statement_verifier import PART_MS_MAX
+from tallystick.network.proofs.verifier import ACCOUNT_KEY
+from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.sync.block_ranges import BlockRun
+from tallystick.node.maintenance.store_factory import scratch_in
+from tallystick.services.books.account_proofs import keep_proof
+from tallystick.services.books.block_store.block_ranges import record_run
+from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.database import Database
+from tallystick.services.books.historical_proofs.jobs import (
+    Wish,
+    give_up,
+    note_reached,
+    open_wishes,
+)
+from tallystick.services.books.tables import GENERATIONS, tables_of
+
+APART_MS: Final = PART_MS_MAX - 3_600_000
+"""Between two proofs: less than a statement bears."""
+
+TELL_S: Final = 2.0
+"""Between two notes of how far the work has come."""
+
+Told = Callable[[int, int], None]
+"""Told (height reached, height to reach) now and then."""
+
+
+async def make_proofs(database: Database, genesis: Genesis, told: Told = lambda *_: None) -> int:
+    """Make the proofs that are wished for now, all in one go. Their number."""
+    wishes = await database.read(open_wishes)
+    if not wishes:
+        return 0
+    wanted = await database.read(_wanted, wishes)
+    try:
+        return await _execute(database, genesis, wishes, wanted, told)
+    except (OperationalError, InvariantError, Refused) as error:
+        await database.keep(give_up, wishes, f"The blocks could not be executed again: {error}")
+        raise
+
+
+async def _execute(
+    database: Database,
+    genesis: Genesis,
+    wishes: list[Wish],
+    wanted: Mapping[int, set[bytes]],
+    told: Told,
+) -> int:
+    last, made, height, told_s = max(wanted), 0, 1, 0.0
+    with TemporaryDirectory(prefix="tallystick-") as folder:
+        replay = await asyncio.to_thread(Replay, genesis, Path(folder))
+        try:
+            while height <= last:
+                run = await database.read(record_run, height)
+                states = await asyncio.to_thread(replay.take, run, wanted)
+                height = run.blocks[-1].header.height + 1
+                for state in states:
+                    await database.keep(keep_proof, await database.read(_proven, state))
+                made += len(states)
+                if time.monotonic() > told_s + TELL_S or height > last:
+                    told_s = time.monotonic()
+                    await database.keep(note_reached, wishes, height - 1)
+                    told(min(height - 1, last), last)
+        finally:
+            await asyncio.to_thread(replay.close)
+    return made
+
+
+def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[bytes]]:
+    """Height → accounts to prove there: before the first block, after the last one, and often enough in between."""
+    current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    blocks = tables_of(connection.execute(current).scalar_one()).blocks.c
+    found: defaultdict[int, set[bytes]] = defaultdict(set)
+    for wish in wishes:
+        height = max(1, wish.first - 1)
+        while height < wish.last:
+            found[height].add(wish.account)
+            time_ms = connection.execute(
+                select(blocks.time_ms).where(blocks.height == height)
+            ).scalar_one()
+            reached = connection.execute(
+                select(blocks.height)
+                .where(blocks.time_ms <= time_ms + APART_MS)
+                .order_by(blocks.time_ms.desc(), blocks.height.desc())
+                .limit(1)
+            ).scalar_one()
+            height = min(wish.last, max(height + 1, reached))
+        found[wish.last].add(wish.account)
+    return found
+
+
+class State(NamedTuple):
+    """An account after a block."""
+
+    height: int
+    key: bytes
+    value: bytes | None
+    blind: bytes
+    proof: StateProof
+
+
+def _proven(connection: Connection, state: State) -> ProvenRecord:
+    """With the block that its state root stands in, as the members certified it."""
+    block = Receipts(connection).block_proof(state.height)
+    return ProvenRecord(FORMAT, 1, state.key, state.value, state.blind, state.proof, block)
+
+
+class Replay:
+    """A ledger that grows run by run, in a folder whose contents nobody can read afterwards."""
+
+    def __init__(self, genesis: Genesis, folder: Path) -> None:
+        self._store = scratch_in(folder / "ledger")
+        self._ledger = Ledger(genesis, self._store)
+        self._checker = BodyChecker(genesis)
+
+    def take(self, run: BlockRun, wanted: Mapping[int, set[bytes]]) -> list[State]:
+        """Execute these blocks, and return the accounts that are wanted after any of them."""
+        ledger, found = self._ledger, list[State]()
+        for block in run.blocks:
+            header, bodies = block.header, [self._checker.check(raw) for raw in block.bodies]
+            good = [each for each in bodies if isinstance(each, CheckedBody)]
+            layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
+            if layer.link != link_of(header, block.result):
+                raise OperationalError(
+                    f"this release executes block {header.height} differently from what the members certified"
+                )
+            ledger.apply(layer.link, run.certificate)
+            found += [self._state(header.height, each) for each in wanted.get(header.height, ())]
+        rows = ledger.rows.drain()  # of which the blocks themselves are not needed again
+        self._store.write([{key: row for key, row in rows.items() if key[:1] != schema.BLOCK}])
+        return found
+
+    def close(self) -> None:
+        """End the work with the folder."""
+        self._store.close()
+
+    def _state(self, height: int, account: bytes) -> State:
+        state, key = self._ledger.state, ACCOUNT_KEY + account
+        row = state.accounts.row(account)
+        proof = state.map.prove(sha256(key).digest())
+        if row is None:
+            return State(height, key, None, ZERO, proof)
+        return State(height, key, row.value, blind_of(row.seed, row.height), proof)

@@ -1,0 +1,156 @@
+"""Joins what one server of the books is made of: who may speak, the books behind it, the interface, and its address."""
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.proofs.governance_records import APPOINTMENT
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.node.api.credential_expiry import watch_expiring
+from tallystick.node.api.metrics import RequestMeters
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.middleware import Front
+from tallystick.server.http.request_ids import current
+from tallystick.server.http.version import release
+from tallystick.server.process.metrics import ProcessMetrics
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import limits_of
+from tallystick.services.books.api import bounds
+from tallystick.services.books.api.app import AGAIN, HANDLERS, VOICE, make_books_app
+from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.credential_expiry import expiring_of_books
+from tallystick.services.books.api.dependencies import BooksParts
+from tallystick.services.books.api.routes import ROUTES
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.cache.factory import open_memory
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.credentials import credentials_of, now_ms
+from tallystick.services.books.database import Database, write_once_up
+from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
+from tallystick.services.books.key_reconciliation import check_at_startup, prepare
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.request_ids import request_id
+from tallystick.wallet.verification.payee_credentials import Remembered
+
+PAY_S: Final = 30.0
+"""How long a page waits for a payment's end."""
+KEYS_S: Final = 10.0
+"""How long a page waits for the nodes to name a bank's keys."""
+REVIEWERS_S: Final = 3.0
+"""How long a case page waits for the nodes to prove a bank's appointed reviewers."""
+
+
+@dataclass(slots=True)
+class BooksServer:
+    """The HTTPS server at its configured address. `port` is known once it has started."""
+
+    server: ApiServer
+    vault: Vault
+    host: str
+    port: int
+
+    async def start(self) -> None:
+        self.port = await self.server.start(self.host, self.port)
+
+    async def stop(self) -> None:
+        await self.server.stop()
+        self.vault.close()
+
+
+async def server_of(config: BooksConfig, source: Path, database: Database) -> BooksServer:
+    """The server that `source`, the configuration's file, describes. `OperationalError` names the file that cannot be used."""
+    try:
+        network = await asyncio.to_thread(NetworkFile.load, config.network)
+    except BadFile as error:
+        raise OperationalError(f"{source}: network: {error}") from None
+    genesis = network.genesis
+    vault = open_vault(config, source)
+    await write_once_up(database, begin_books, genesis)
+    await prepare(Books(database, genesis, vault=vault))
+    await check_at_startup(Books(database, genesis, vault=vault))
+    await database.sweep()
+    registry = CollectorRegistry()
+    ProcessMetrics(registry)
+    chain = chain_of(genesis_hash(genesis))
+    credentials = credentials_of(config, source, chain, registry)
+    context = credentials.context(config.tls_certificate, config.tls_key)
+    secret = await asyncio.to_thread(config.tls_key.read_bytes)
+    memory = open_memory(config.cache, config.cache_mb, source.parent, secret, genesis, registry)
+    books = Books(database, genesis, memory, vault)
+    limited = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
+    limits = limits_of(config, source.parent, chain, limited, registry)
+    front = Front(
+        credentials.gate(config.metrics_open),
+        Quotas(config.requests_per_s, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases),
+        RequestMeters(registry),
+        credentials,
+        VOICE,
+    )
+    parts = BooksParts(
+        books=books,
+        watch=Watch(books),
+        name=config.name,
+        zone=zone_of(config.time_zone),
+        registry=registry,
+        version=release(),
+        webhooks=config.webhooks,
+    )
+    routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **ethereum_handlers(parts)}
+    app = make_books_app(parts, front, routes, handlers)
+    watch_expiring(app, registry, lambda: expiring_of_books(config))
+    sign_in = TokenSignIn(credentials.tokens, viewer_of)
+    tokens, issuers = credentials.tokens, None
+    if tokens is not None:
+        issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, now_ms)
+    pays = Payments(network)
+    add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
+    server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
+    return BooksServer(server, vault, config.api_host, config.api_port)
+
+
+@dataclass(frozen=True, slots=True)
+class Payments:
+    """Hands over what somebody has signed on our page, to whatever node answers."""
+
+    network: NetworkFile
+    root_keys: Remembered = field(default_factory=dict)
+
+    async def check_badge(self, badge: Badge, token: str) -> None:
+        """See `Paying`. What the nodes tell one visitor is remembered for all."""
+        async with Wallet(self.network, token=token) as wallet:
+            wallet.badges.remembered = self.root_keys
+            await wallet.badges.check(badge, KEYS_S)
+
+    async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
+        """See `Paying`."""
+        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(REVIEWERS_S):
+            record = await wallet.record(f"appointed/{bank}")
+        return () if record.value is None else APPOINTMENT.decode(record.value).deciders
+
+    async def send(self, signed: Signed, token: str) -> Outcome:
+        """Its outcome; that of the first payment under the same id, if it is the same payment."""
+        wallet = Wallet(self.network, None, signed.reference.account, token)
+        with request_id(current() or ""):  # nodes log it under the id that it has here
+            async with wallet:
+                transaction = decode(signed.raw)
+                if isinstance(transaction, Transfer):  # these books may lag by more than two days
+                    return await wallet.send_unless_paid(signed, PAY_S)
+                outcome = await wallet.send(signed, timeout_s=PAY_S)
+                return await wallet.first_outcome(transaction, outcome)

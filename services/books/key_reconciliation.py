@@ -1,0 +1,214 @@
+"""Detects and repairs a store and a key database that are from different moments.
+
+| state | detected by | repair |
+|---|---|---|
+| the store is older | the key database logs an erasure that the store lacks | delete the records |
+| the keys are older | the store logs an erasure of a key that exists | destroy the key |
+| the keys are older | records name a key that is missing | restore keys, or discard the records |
+| either is older | search tokens match no current secret | rebuild them; also done at startup |
+
+The books service checks at startup and raises an alert. It never deletes anything by itself.
+"""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from sqlalchemy import Connection, select, update
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books import erasure
+from tallystick.services.books.authorship import conceal_plain_authors
+from tallystick.services.books.personal_records import KINDS
+from tallystick.services.books.projection.table_generations import begin_books, standing
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.encryption import people_in
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.books.sync.alerts import AlarmKind, alarms_about, end_alarm, raise_alarm
+from tallystick.services.personal_data import person_keys, tables
+from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
+from tallystick.services.personal_data.person_keys import STORES, batched
+from tallystick.services.personal_data.record_kinds import Kind, Somebody
+from tallystick.services.personal_data.vault import REMEMBERED_S, PersonId, Vault
+
+SEARCHABLE: Final = (*KINDS, PAYEE_RECORDS)
+"""The kinds of records that have search tokens."""
+
+_log = structlog.get_logger("tallystick.books")
+
+
+@dataclass(frozen=True, slots=True)
+class Differences:
+    """Where a store and its key database disagree."""
+
+    unfinished: frozenset[PersonId]
+    """Erased ids whose records or keys still exist."""
+    keyless: frozenset[PersonId]
+    """Ids that have records but no key, and no logged erasure."""
+    replaces_store: bool
+    """Whether the keys were in use by another store before this one was created."""
+
+    def messages(self) -> dict[str, str]:
+        """Return an alert message for each kind of difference."""
+        found = {}
+        if self.unfinished:
+            found["erasures"] = (
+                "The store and the key database are from different moments, or an erasure was"
+                " interrupted: data of erased people is present. Run `tallystick people repair`."
+            )
+        if self.keyless:
+            found["missing keys"] = (
+                f"The key database lacks {len(self.keyless):,} of the keys that records in the"
+                " store require. Add them from a newer backup with `tallystick books restore"
+                " --keys-only`, or delete these records with `tallystick people repair"
+                " --discard-unreadable`."
+            )
+        if self.replaces_store:
+            found["new store"] = (
+                "The store is new, but the key database was used by an earlier store. Its people"
+                " and legal holds cannot be found. Restore that store with `tallystick books"
+                " restore`, or accept the loss with `tallystick people repair`."
+            )
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class Repaired:
+    """The result of a repair."""
+
+    records: int
+    """Deleted records."""
+    keys: int
+    """Destroyed keys."""
+    remaining: Sequence[str]
+    """Messages of the alerts that are still open."""
+
+
+async def prepare(books: Books) -> None:
+    """Create or migrate the tables of the store and of the key database, and pair the two."""
+
+    def run(connection: Connection) -> None:
+        begin_books(connection, books.genesis)
+        migrate(connection, books.keys)
+        tables.bind(connection, books.keys)
+        conceal_plain_authors(connection, books.keys)
+        # Another process may have saved the store secret without a sync. This write forces one.
+        connection.execute(update(tables.KEYS_OF).values(name=tables.KEYS_OF.c.name))
+
+    await books.database.keep(run)
+    await asyncio.to_thread(books.keys.drop_store_secret)
+
+
+async def check_at_startup(books: Books) -> None:
+    """Rebuild stale search tokens and raise an alert for every other difference."""
+    for kind in SEARCHABLE:
+        if kind.is_stale is not None and await books.database.keep(kind.is_stale, books.keys):
+            _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
+            await erasure.rebuild_tokens(books, [kind])
+    for message in await _check(books):
+        _log.warning("the store and the key database need repair", why=message)
+
+
+async def _check(books: Books) -> list[str]:
+    """Run any scrub that is due, update the alerts, and return the messages of open ones."""
+    vault = books.keys
+    messages = (await compare(books)).messages()
+    try:
+        await asyncio.to_thread(vault.scrub)
+    except OperationalError as error:
+        messages["scrub"] = (
+            f"Deleted keys may still be on disk: {error}. Then run `tallystick people repair`."
+        )
+    await books.database.keep(_update_alerts, messages, time.time_ns() // 1_000_000)
+    return list(messages.values())
+
+
+async def compare(books: Books) -> Differences:
+    """Compare the store with the key database. Safe while other processes write."""
+    vault = books.keys
+    # Keys are created before their records, and an erasure is logged as its key is destroyed.
+    # Reading in this order therefore never reports a key as missing because of a concurrent write.
+    keyless = await books.database.read(_referenced_ids)
+    keyless -= await asyncio.to_thread(vault.living, keyless)
+    logged = set(await asyncio.to_thread(vault.erased))
+    applied = await books.database.keep(tables.erased)
+    surviving = await asyncio.to_thread(vault.living, logged)
+    flag = select(STORES.c.replaces_another).where(
+        STORES.c.fingerprint == vault.mark_cipher.fingerprint
+    )
+    replaces = await asyncio.to_thread(vault.keys.read, lambda keys: keys.scalar(flag))
+    return Differences(
+        frozenset((logged ^ applied) | surviving | (keyless & logged)),
+        frozenset(keyless - logged - applied),
+        bool(replaces),
+    )
+
+
+async def repair(
+    books: Books,
+    kinds: Sequence[Kind],
+    *,
+    discard_unreadable: bool = False,
+    wait_s: float = REMEMBERED_S,
+) -> Repaired:
+    """Complete every logged erasure in both databases, and rebuild all search tokens.
+
+    Args:
+        books: The store and its vault.
+        kinds: All kinds of records.
+        discard_unreadable: Also delete the records whose keys are missing.
+        wait_s: See `forgetting.erase`; 0 if no service is running.
+    """
+    vault = books.keys
+    differences = await compare(books)
+    await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
+    logged, applied = (
+        await asyncio.to_thread(vault.erased),
+        await books.database.keep(tables.erased),
+    )
+    # Once the store has applied an erasure, records on its accounts are a returning customer's.
+    accounts = {id_: marks for id_, marks in logged.items() if id_ not in applied}
+    doomed = sorted(differences.unfinished | (differences.keyless if discard_unreadable else set()))
+    records = 0
+    for some in batched(doomed):
+        marks = tuple(mark for id_ in some for mark in accounts.get(id_, ()))
+        for whose in dict.fromkeys([Somebody(tuple(some), marks), Somebody(tuple(some), ())]):
+            gone = await books.database.keep(erasure.delete_records, kinds, whose)
+            records += sum(gone.values())
+    keys = 0
+    if doomed:
+        keys = await erasure.destroy_keys(books, kinds, doomed, wait_s)
+    else:
+        await erasure.rebuild_tokens(books, kinds)
+    accepted = update(STORES).values(replaces_another=False)
+    await asyncio.to_thread(vault.keys.write, lambda connection: connection.execute(accepted))
+    return Repaired(records, keys, await _check(books))
+
+
+def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
+    """Record erasures in the key database, so that the next `repair` carries them out."""
+    cipher = vault.mark_cipher
+    vault.keys.write(lambda connection: person_keys.log_erasures(connection, cipher, ids))
+
+
+def _referenced_ids(connection: Connection) -> set[PersonId]:
+    ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
+    for table in (REFERENCES, NOTES, WEBHOOKS):
+        for people in connection.scalars(select(table.c.people).distinct()):
+            ids.update(people_in(people))
+    return ids
+
+
+def _update_alerts(connection: Connection, messages: dict[str, str], now_ms: int) -> None:
+    for about, message in alarms_about(connection, AlarmKind.PEOPLE_KEYS).items():
+        if messages.get(about) != message:
+            end_alarm(connection, AlarmKind.PEOPLE_KEYS, about, now_ms)
+    if messages:
+        current = standing(connection)
+        height = 0 if current is None else current.height
+        for about, message in messages.items():
+            raise_alarm(connection, AlarmKind.PEOPLE_KEYS, about, height, message, now_ms)

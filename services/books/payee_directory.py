@@ -1,0 +1,230 @@
+"""A bank's directory of payees, joined with what the ledger knows: only accounts that exist are put in, and each is shown with its bank.
+
+Whose directory somebody reads and changes follows from his token (`visibility`): a bank's people have their bank's. Customers and supervisors have
+none. Not here: what is kept (`services.personal_data.payee_directory`), and the scopes that a change needs (`api.payees`, `web.payees`).
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sqlalchemy import Connection, column, select, table
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries.name_lookup import people_of
+from tallystick.services.books.queries.payee_names import named
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.view_models import Party
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.personal_data import payee_directory as payees
+from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.payee_directory import Added, Entry, Wrong
+from tallystick.services.personal_data.payee_entry import Payee, payee_of, reading_of
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
+
+MEANT_MAX: Final = 5
+"""Payees that are named where a text means several."""
+
+_GATEWAY: Final = table("iso_gateway", column("bank"))
+"""The bank whose ISO 20022 gateway uses this store. `services.iso` owns the table."""
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """An entry of the directory, and whose account it leads to."""
+
+    entry: Entry
+    party: Party
+
+
+@dataclass(frozen=True, slots=True)
+class Meant:
+    """Whom a text may mean."""
+
+    payees: tuple[Known, ...]
+    """One for each account that it leads to, at most `MEANT_MAX`."""
+    fault: str
+    """What is wrong with the text itself, if that can be seen."""
+
+
+def bank_of(viewer: Viewer) -> int:
+    """The bank whose directory this is for him. `Refused(FORBIDDEN)` if he has none."""
+    if viewer.everything or viewer.bank is None:
+        raise Refused(RejectReason.FORBIDDEN, "A directory of payees is for its own bank's people.")
+    return viewer.bank
+
+
+def has_gateway(look: Look, viewer: Viewer) -> bool:
+    """Return whether an ISO 20022 gateway takes accounts from the viewer's directory."""
+    return _has_gateway(look.connection, bank_of(viewer))
+
+
+def _has_gateway(connection: Connection, bank: int) -> bool:
+    return connection.execute(select(_GATEWAY).where(_GATEWAY.c.bank == bank)).first() is not None
+
+
+def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:
+    """The gateway pays without a review of the payee, so a change can redirect the bank's money."""
+    if not gateway_scope and _has_gateway(connection, bank):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Your bank's ISO 20022 gateway pays the accounts in this directory. Changing it requires"
+            " the scope gateway, in addition to submit and read:own.",
+        )
+
+
+def vault_of(books: Books | Look) -> Vault:
+    return present(books.vault, "books that keep a directory have a vault")
+
+
+def listed(
+    look: Look, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
+) -> list[Known]:
+    """The directory of his bank, see `payees.listed`."""
+    bank, vault = bank_of(viewer), vault_of(look)
+    found = payees.listed(look.connection, vault, bank, before=before, limit=limit, ended=ended)
+    return _known(look, found)
+
+
+def meant(look: Look, viewer: Viewer, texts: Sequence[str]) -> list[Meant]:
+    """Whom each of these texts means: nobody, one payee, or several, among whom somebody has to choose."""
+    readings = [reading_of(text) for text in texts]
+    marks = {mark for reading in readings for mark in reading.marks}
+    by_mark = payees.find(look.connection, vault_of(look), bank_of(viewer), marks)
+    entries = {each.id: each for some in by_mark.values() for each in some}
+    known = {each.entry.id: each for each in _known(look, list(entries.values()))}
+    return [
+        Meant(
+            _to_choose(
+                [known[each.id] for mark in reading.marks for each in by_mark.get(mark, ())]
+            ),
+            reading.fault,
+        )
+        for reading in readings
+    ]
+
+
+def _to_choose(found: Sequence[Known]) -> tuple[Known, ...]:
+    """One for each account, and no more than somebody reads."""
+    return tuple({each.party.account: each for each in reversed(found)}.values())[:MEANT_MAX]
+
+
+def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
+    """The one payee whom a text means: an account, or a name, an IBAN or a number from his bank's directory. `Refused(BAD_FIELD)` with a
+    sentence if that is nobody, or not sure."""
+    has_directory = viewer.bank is not None and not viewer.everything
+    try:
+        account = parse_account(text)
+    except Refused:
+        if not has_directory:
+            raise
+        (found,) = meant(look, viewer, [text])
+        if len(found.payees) == 1:
+            return replace(found.payees[0].party, name=found.payees[0].entry.payee.name)
+        if found.payees:
+            several = (
+                f"{text!r} names several payees of your directory: write the account, or the IBAN."
+            )
+            raise Refused(RejectReason.BAD_FIELD, several) from None
+        why = found.fault or "is neither an account (40 hex digits) nor a payee of your directory"
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} {why}.") from None
+    party = people_of(look, [account]).get(account, Party(account, None, ""))
+    return named(look, viewer, {0: party})[0]
+
+
+async def put(
+    books: Books,
+    viewer: Viewer,
+    typed: Sequence[Mapping[str, str]],
+    now_ms: int,
+    *,
+    replace: bool = False,
+    check: bool = False,
+    gateway_scope: bool = False,
+) -> Added:
+    """Put payees into his bank's directory as somebody typed them, under `name`, `account`, `iban`, `bic` and `number`. All of them or, if
+    anything is wrong, none: see `payees.add`."""
+    bank, vault = bank_of(viewer), vault_of(books)
+    read, wrong = _read(typed)
+    exists, shared = await books.ask(_standing, {payee.account for _, payee in read})
+    for place, payee in read:
+        if payee.account not in exists:
+            wrong.append(
+                Wrong(
+                    place,
+                    "account",
+                    "there is no such account on the ledger, unless it was opened a moment ago",
+                )
+            )
+        elif payee.is_bank and payee.account not in shared:
+            sentence = "with a BIC alone, this is a bank, and the account is not a bank's own: add his IBAN or number"
+            wrong.append(Wrong(place, "bic", sentence))
+    if wrong:
+        return Added(wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.WRONG_MAX])
+
+    def work(connection: Connection) -> Added:
+        _check_gateway_scope(connection, bank, gateway_scope)
+        new = [payee for _, payee in read]
+        author = conceal_principal(vault, viewer.name)
+        return payees.add(
+            connection, vault, bank, new, shared, author, now_ms, replace=replace, check=check
+        )
+
+    return await books.database.keep(work)
+
+
+async def remove(
+    books: Books, viewer: Viewer, id_: bytes, now_ms: int, *, gateway_scope: bool = False
+) -> None:
+    """End an entry of his bank's directory."""
+    bank = bank_of(viewer)
+
+    def work(connection: Connection) -> None:
+        _check_gateway_scope(connection, bank, gateway_scope)
+        author = conceal_principal(vault_of(books), viewer.name)
+        payees.remove(connection, bank, id_, author, now_ms)
+
+    await books.database.keep(work)
+
+
+def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], list[Wrong]]:
+    """Those that can be payees with their places, and what is wrong with the others."""
+    found: list[tuple[int, Payee]] = []
+    wrong: list[Wrong] = []
+    for place, each in enumerate(typed):
+        try:
+            account = parse_account(each["account"])
+        except Refused as refused:
+            wrong.append(Wrong(place, "account", refused.detail))
+            continue
+        others = {field: each.get(field, "") for field in ("iban", "bic", "number")}
+        try:
+            found.append((place, payee_of(each["name"], account, **others)))
+        except Refused as refused:
+            field, sentence = refused.facts["field"], refused.facts["sentence"]
+            wrong.append(Wrong(place, str(field), str(sentence)))
+    return found, wrong
+
+
+def _standing(look: Look, named: Collection[bytes]) -> tuple[set[bytes], set[bytes]]:
+    """Which of these accounts exist, and which of them are a bank's own, where it is paid for all its customers."""
+    accounts = look.tables.accounts.c
+    rows = [
+        row
+        for some in batched(named)
+        for row in look.connection.execute(
+            select(accounts.account, accounts.serial).where(
+                accounts.account.in_(some), accounts.participant.is_not(None)
+            )
+        )
+    ]
+    return {row.account for row in rows}, {row.account for row in rows if row.serial == 0}
+
+
+def _known(look: Look, entries: Sequence[Entry]) -> list[Known]:
+    people = people_of(look, {each.payee.account for each in entries})
+    nobody = {each.payee.account: Party(each.payee.account, None, "") for each in entries}
+    return [Known(each, (nobody | dict(people))[each.payee.account]) for each in entries]

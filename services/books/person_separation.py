@@ -1,0 +1,151 @@
+"""Separates people who were merged by a wrong directory entry.
+
+Every step can be repeated, and the group is split last, so an interrupted separation is completed
+by the next one. `services.personal_data.corrections` decides who is who.
+"""
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.personal_data import payee_directory, person_keys
+from tallystick.services.personal_data.corrections import Part, home_of, marks_in, partition
+from tallystick.services.personal_data.identifiers import NAME, name_mark
+from tallystick.services.personal_data.payee_directory import PAYEES, Entry
+from tallystick.services.personal_data.record_kinds import Kind, Separation, Somebody
+from tallystick.services.personal_data.tables import linked
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+CORRECTION_MS_MAX: Final = 24 * 60 * 60 * 1000
+"""An entry of the same name that is added this soon after one has ended is its correction."""
+
+
+async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonId) -> bool:
+    """Split a person if the directory has been corrected. Return whether anything changed."""
+    somebody, entries = await _read(books, person)
+    if len({name_mark(each.payee.name) for each in entries}) <= 1:
+        return False
+    parts = partition(somebody.marks, entries)
+    homes = await books.database.keep(_homes, books.keys, somebody, entries, parts)
+    if len(parts) == 1 and set(homes.values()) <= set(somebody.marks):
+        return False
+    await _split(books, kinds, somebody, parts, homes)
+    return True
+
+
+async def separate(
+    books: Books, kinds: Sequence[Kind], person: PersonId, leaving: Collection[str]
+) -> None:
+    """Make the marks `leaving` of a person a person of their own.
+
+    Raises:
+        OperationalError: No identifier would remain, or a current entry joins the two sides.
+    """
+    somebody, entries = await _read(books, person)
+    staying = {mark for mark in somebody.marks if not mark.startswith(NAME)} - set(leaving)
+    if not staying:
+        raise OperationalError("the person has no other identifier; there is nothing to separate")
+    parts = [Part(staying), Part(set(leaving))]
+    for entry in (each for each in entries if each.ended_ms is None):
+        sides = [part for part in parts if marks_in(entry, part.marks)]
+        if len(sides) > 1:
+            raise OperationalError(
+                f"the directory entry of {entry.payee.name} still joins these identifiers;"
+                " replace or remove it first (`tallystick payees`)"
+            )
+        for part in sides:
+            part.names.add(name_mark(entry.payee.name))
+    homes = await books.database.keep(_homes, books.keys, somebody, entries, parts)
+    await _split(books, kinds, somebody, parts, homes)
+
+
+async def _read(books: Books, person: PersonId) -> tuple[Somebody, list[Entry]]:
+    somebody = Somebody(*await asyncio.to_thread(books.keys.same, person))
+
+    def entries(connection: Connection) -> list[Entry]:
+        return payee_directory.entries(
+            connection, books.keys, linked(connection, payee_directory.KIND, somebody.ids)
+        )
+
+    return somebody, await books.database.keep(entries)  # not from a replica, which may lag
+
+
+def _homes(
+    connection: Connection,
+    vault: Vault,
+    somebody: Somebody,
+    entries: Sequence[Entry],
+    parts: Sequence[Part],
+) -> dict[Entry, str]:
+    """Return for each entry the mark of the person to whom it belongs."""
+    return {
+        entry: home_of(entry, parts) or _corrected_to(connection, vault, entry) or own[0]
+        for entry in entries
+        if (own := marks_in(entry, somebody.marks))
+    }
+
+
+def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | None:
+    """Return the primary mark of the entry that corrects this one, if there is exactly one."""
+    if entry.ended_ms is None:
+        return None
+    bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()
+    name = name_mark(entry.payee.name)
+    later = [
+        each
+        for each in payee_directory.find(connection, vault, bank, [name], ended=True).get(name, ())
+        if each != entry and 0 <= each.added_ms - entry.ended_ms <= CORRECTION_MS_MAX
+    ]
+    if len(later) != 1:
+        return None
+    # An entry paid at a bank's own account is not identified by that account.
+    owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == later[0].id)).one()
+    return next(iter(marks_in(later[0], vault.same(owner)[1])), name)
+
+
+async def _split(
+    books: Books,
+    kinds: Sequence[Kind],
+    somebody: Somebody,
+    parts: Sequence[Part],
+    homes: Mapping[Entry, str],
+) -> None:
+    vault = books.keys
+    cipher = vault.mark_cipher
+
+    def split_keys(keys: Connection) -> tuple[Separation, list[set[bytes]]]:
+        owners = person_keys.split_shared_keys(keys, cipher, somebody.ids[0])
+        ids = person_keys.ids_of(keys, somebody.ids[0])
+        leaving = [{owners[mark] for mark in part.marks} for part in parts[1:]]
+        separation = Separation(
+            frozenset(map(PersonId, ids)), {mark: PersonId(id_) for mark, id_ in owners.items()}
+        )
+        return separation, [set(ids).difference(*leaving), *leaving]
+
+    separation, groups = await asyncio.to_thread(vault.keys.write, split_keys)
+    found = await asyncio.to_thread(vault.persons, [[mark] for mark in homes.values()])
+    owner_of = dict(zip(homes, found, strict=True))
+    names: set[tuple[bytes, str]] = {
+        (person, name_mark(entry.payee.name)) for entry, person in owner_of.items()
+    }
+
+    def move_names(keys: Connection) -> None:
+        for ids in groups:
+            wrong = {name for _, name in names} - {name for id_, name in names if id_ in ids}
+            person_keys.remove_names(keys, cipher, ((id_, name) for id_ in ids for name in wrong))
+        person_keys.add_names(keys, cipher, names)
+
+    def move_records(connection: Connection) -> None:
+        for entry, person in owner_of.items():
+            payee_directory.move(connection, vault, entry, person)
+        for kind in kinds:
+            if kind.reassign is not None:
+                kind.reassign(connection, vault, separation)
+
+    await asyncio.to_thread(vault.keys.write, move_names)
+    await books.database.keep(move_records)
+    await asyncio.to_thread(vault.keys.write, lambda keys: person_keys.regroup(keys, groups))

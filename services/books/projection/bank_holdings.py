@@ -1,0 +1,58 @@
+"""What all accounts of a bank hold together, written down for each quarter of an hour in which it changed: so a bank's position at any time is
+one look into the index, however many customers it has.
+
+Within a network money only moves, so what all banks hold of an asset is what was ever issued of it.
+"""
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.services.books.projection.bank_flows import Net
+from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.tables import Tables
+
+Holdings = dict[tuple[int, int], tuple[int, int]]
+"""(bank, asset) → the last quarter in which it changed, and what it has been since."""
+
+
+def last_holdings(connection: Connection, tables: Tables) -> Holdings:
+    """Read the last row of every bank and asset."""
+    holdings, banks, assets = tables.holdings.c, tables.banks.c, tables.assets.c
+    quarter = (
+        select(holdings.quarter)
+        .where(holdings.bank == banks.number, holdings.asset == assets.number)
+        .order_by(holdings.quarter.desc())
+        .limit(1)
+        .scalar_subquery()
+    )
+    known = (
+        select(banks.number.label("bank"), assets.number.label("asset"), quarter.label("quarter"))
+        .join_from(tables.banks, tables.assets, assets.exponent.is_not(None))
+        .subquery()
+    )
+    rows = connection.execute(
+        select(holdings.bank, holdings.asset, holdings.quarter, holdings.balance_minor).join_from(
+            known,
+            tables.holdings,
+            (holdings.bank == known.c.bank)
+            & (holdings.asset == known.c.asset)
+            & (holdings.quarter == known.c.quarter),
+        )
+    )
+    return {(row.bank, row.asset): (row.quarter, row.balance_minor) for row in rows}
+
+
+def add_holdings(connection: Connection, tables: Tables, last: Holdings, net: Net) -> None:
+    """Write what these changes leave the banks with. `last` moves on with them."""
+    new: list[tuple[int, ...]] = []
+    again: list[tuple[int, ...]] = []
+    for (quarter, bank, asset), moved_minor in sorted(net.items()):
+        if moved_minor:
+            before, balance_minor = last.get((bank, asset), (-1, 0))
+            balance_minor += moved_minor
+            last[bank, asset] = quarter, balance_minor
+            (again if quarter == before else new).append((bank, asset, quarter, balance_minor))
+    insert_rows(connection, tables.holdings, new)
+    holdings = tables.holdings
+    for bank, asset, quarter, balance_minor in again:
+        here = holdings.c.bank == bank, holdings.c.asset == asset, holdings.c.quarter == quarter
+        connection.execute(update(holdings).where(*here).values(balance_minor=balance_minor))

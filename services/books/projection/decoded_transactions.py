@@ -1,0 +1,107 @@
+"""Transactions and outcomes of certified blocks, decoded as far as the books need them.
+
+Their bytes were checked when they were ordered, and again against the block's roots: so no bound is looked at here, which takes a tenth of
+the time.
+"""
+
+from typing import Final, TypeAlias
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
+from tallystick.network.wire.transactions import Decide, Issue, Payment, Transaction, Transfer
+from tallystick.network.wire.transactions.codec import NUMBER_OF, decode_canonical
+from tallystick.services.books.certified_block import Block
+
+TRANSFER: Final = NUMBER_OF[Transfer]
+ISSUE: Final = NUMBER_OF[Issue]
+PAYMENT: Final = NUMBER_OF[Payment]
+DECIDE: Final = NUMBER_OF[Decide]
+
+
+class Paid(Struct, array_like=True, frozen=True, gc=False):
+    """A `Transfer`."""
+
+    kind: int
+    chain: int
+    lane: int
+    account: bytes
+    id: bytes
+    valid_until_ms: int
+    payload_root: bytes
+    creditor: bytes
+    asset: str
+    amount_minor: int
+    settle_by_ms: int
+
+
+class Found(Struct, array_like=True, frozen=True, gc=False):
+    """A `receipts.Finding`."""
+
+    rule: int
+    version: int
+    outcome: int
+    observed_minor: int
+    threshold_minor: int
+    headroom_minor: int
+
+
+class Ended(Struct, array_like=True, frozen=True, gc=False):
+    """A `receipts.Outcome`."""
+
+    version: int
+    lane: int
+    height: int
+    index: int
+    cause: int
+    body_id: bytes
+    digest: bytes
+    kind: int
+    account: bytes
+    id: bytes
+    status: int
+    final: bool
+    reason: int
+    findings: tuple[Found, ...]
+    opened: bytes
+
+
+Pair: TypeAlias = tuple[Paid | Transaction, Ended]
+
+
+def _found(shown: bytes) -> tuple[Found, ...]:
+    """Findings that an outcome only commits to, as those of version 1. A share stands in basis points."""
+    return tuple(
+        [
+            Found(
+                each.rule, each.version, each.outcome, each.observed, each.threshold, each.headroom
+            )
+            for each in SHOWN_FINDINGS.decode_own(shown).findings
+            if each.unit in (Unit.MINOR, Unit.BASIS_POINTS)
+        ]
+    )
+
+
+_paid = msgspec.msgpack.Decoder(Paid).decode
+_ended = msgspec.msgpack.Decoder(Ended).decode
+
+
+def pairs_of(block: Block) -> list[Pair]:
+    """Each transaction with what became of it in this block, and what rules saw."""
+    outcomes = [_ended(leaf) for leaf in block.outcomes[: len(block.bodies)]]
+    if block.findings:
+        outcomes = [
+            replace(ended, findings=_found(shown)) if shown else ended
+            for ended, shown in zip(outcomes, block.findings, strict=True)
+        ]
+    return [
+        (_paid(raw) if ended.kind == TRANSFER else decode_canonical(raw), ended)
+        for raw, ended in zip(block.bodies, outcomes, strict=True)
+    ]
+
+
+def later_of(block: Block) -> list[Ended]:
+    """The outcomes of earlier payments that waited and ended in this block."""
+    return [_ended(leaf) for leaf in block.outcomes[len(block.bodies) :]]

@@ -1,0 +1,362 @@
+"""What certified blocks add to each table.
+
+Decided here: which sides of a payment get an entry, and the balances after it. Not here: whether the blocks are genuine
+(`services.books.sync`).
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, Final
+
+import msgspec
+from sqlalchemy import Connection
+
+from tallystick.contracts.aml.rules.fraud_score import R28
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Change, NewAsset, ReplaceKeys
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.certified_block import Block
+from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.projection.address_index import first_address, spenders
+from tallystick.services.books.projection.bank_flows import QUARTER_MS, Move, Net
+from tallystick.services.books.projection.decoded_transactions import (
+    DECIDE,
+    ISSUE,
+    PAYMENT,
+    TRANSFER,
+    Ended,
+    Found,
+    Pair,
+    later_of,
+    pairs_of,
+)
+from tallystick.services.books.projection.holds import WAITS, Waiting, waiting_before
+from tallystick.services.books.projection.writer_cache import NO_ASSET, Carried
+from tallystick.services.books.tables import STRETCH, id_ends
+
+Row = tuple[Any, ...]
+
+SETTLED: Final = int(Status.SETTLED)
+_PAY: Final = (TRANSFER, ISSUE, PAYMENT)
+LOW: Final = 2**63 - 1
+"""The bits of a sum that `out_minor` has; `out_turns` has the others."""
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@dataclass(slots=True)
+class Sheet:
+    """New rows in the order of their tables' columns."""
+
+    blocks: list[Row] = field(default_factory=list)
+    accounts: dict[bytes, Row] = field(default_factory=dict)
+    """Account → its row, without an address."""
+    opened: dict[bytes, Row] = field(default_factory=dict)
+    """The same of those that have a row already, since somebody named them too early."""
+    addresses: dict[bytes, bytes] = field(default_factory=dict)
+    """Account → the address by which it wants to be found."""
+    spenders: dict[int, tuple[bytes, ...]] = field(default_factory=dict)
+    """Account → addresses of the keys that each spend from it alone, where they have changed."""
+    assets: list[Row] = field(default_factory=list)
+    payments: list[Row] = field(default_factory=list)
+    entries: list[Row] = field(default_factory=list)
+    stretches: list[tuple[int, int, int]] = field(default_factory=list)
+    """(account, asset, position) of each entry that ends one."""
+    waits: list[Row] = field(default_factory=list)
+    begun: dict[bytes, Waiting] = field(default_factory=dict)
+    """The payments that begin to wait in these blocks, by digest."""
+    ends: list[tuple[bytes, int]] = field(default_factory=list)
+    """(digest, position of the final outcome) of each payment that waited and ended."""
+    decisions: list[tuple[bytes, int]] = field(default_factory=list)
+    """(digest of the payment, position) of each decision about a payment that waits."""
+    moves: list[Move] = field(default_factory=list)
+    issued: Net = field(default_factory=dict)
+    """What banks' accounts got as new money."""
+    changes: list[tuple[int, int, bytes]] = field(default_factory=list)
+    """(position, whether it changes tiers alone, signed bytes) of each change that settled."""
+    tiers: list[tuple[int, bytes, int]] = field(default_factory=list)
+    """(position, account, its new tier)."""
+    founded: dict[str, NewAsset] = field(default_factory=dict)
+    """Assets that these blocks add, by code."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Read:
+    """A block's transactions with their outcomes, and whom and what they name."""
+
+    pairs: list[Pair]
+    sides: set[tuple[bytes, str]]
+    """(account, code) of everybody who pays or is paid."""
+    others: list[Pair]
+    """What is no payment."""
+    later: list[Ended]
+    """How payments of earlier blocks ended in this one."""
+
+    @classmethod
+    def of(cls, block: Block) -> "_Read":
+        pairs = pairs_of(block)
+        paid: list[Any] = [transaction for transaction, ended in pairs if ended.kind in _PAY]
+        sides = {(each.account, each.asset) for each in paid}
+        sides.update([(each.creditor, each.asset) for each in paid])
+        others = [] if len(paid) == len(pairs) else [p for p in pairs if p[1].kind not in _PAY]
+        return cls(pairs, sides, others, later_of(block))
+
+
+def sheet_of(connection: Connection, carried: Carried, blocks: Sequence[Block]) -> Sheet:
+    """The rows of these blocks. `carried` moves on with them."""
+    sheet = Sheet()
+    read = [_Read.of(block) for block in blocks]
+    sides = set[tuple[bytes, str]]().union(*(its.sides for its in read))
+    others = [pair for its in read for pair in its.others]
+    named = {account for account, _ in sides} | {each for pair in others for each in _parties(pair)}
+    carried.know_accounts(connection, named)
+    carried.know_codes(connection, {code for _, code in sides} | _founded(others))
+    for block, its in zip(blocks, read, strict=True):
+        header = block.header
+        sheet.blocks.append((header.height, header.time_ms, block.link, len(its.pairs)))
+        if its.others or not _all_named(carried, its.sides):
+            _name_all(sheet, carried, header.height << INDEX_BITS, its.pairs)
+    later = [ended for its in read for ended in its.later]
+    waiting = waiting_before(connection, carried.tables, later) if later else {}
+    numbered = _numbered(sheet, carried, sides)
+    carried.know_last(connection, numbered.union(*(each.sides for each in waiting.values())))
+    for block, its in zip(blocks, read, strict=True):
+        _write_all(sheet, carried, block, its.pairs)
+        if its.later:
+            _write_later(sheet, carried, waiting | sheet.begun, block, its)
+    return sheet
+
+
+def _parties(pair: Pair) -> tuple[bytes, ...]:
+    """Who signed, and who is paid, was opened, or gets other keys."""
+    transaction, ended = pair
+    if ended.kind in _PAY:
+        return transaction.account, transaction.creditor  # type: ignore[union-attr]
+    if isinstance(transaction, ReplaceKeys):
+        return transaction.account, transaction.holder
+    return (transaction.account, ended.opened) if ended.opened else (transaction.account,)
+
+
+def _founded(pairs: Iterable[Pair]) -> set[str]:
+    """Codes of the assets that these transactions want to add."""
+    changes = [transaction for transaction, _ in pairs if isinstance(transaction, Change)]
+    return {asset.code for change in changes for asset in change.assets}
+
+
+def _all_named(carried: Carried, sides: Iterable[tuple[bytes, str]]) -> bool:
+    """Whether all of these have numbers."""
+    accounts, codes = carried.accounts, carried.codes
+    return all(account in accounts and code in codes for account, code in sides)
+
+
+def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair]) -> None:
+    """Each account and code that a block names has a number afterwards, and a row when it is new."""
+    accounts, codes = carried.accounts, carried.codes
+    for at, pair in enumerate(pairs, first):
+        transaction, ended = pair
+        for account in _parties(pair):
+            if account not in accounts:
+                number = carried.name_account(account)
+                sheet.accounts[account] = (number, account, None, None, None, None)
+        if ended.kind in _PAY:
+            code = transaction.asset  # type: ignore[union-attr]
+            if code not in codes:
+                sheet.assets.append((carried.name_code(code), code, None, None))
+        elif ended.opened:
+            _open(sheet, carried, at, transaction, ended.opened)
+        elif isinstance(transaction, Change) and ended.status == SETTLED:
+            _change(sheet, carried, at, transaction)
+        elif isinstance(transaction, ReplaceKeys) and ended.status == SETTLED:
+            holder = accounts[transaction.holder][0]
+            sheet.spenders[holder] = spenders(transaction.keys, transaction.threshold)
+
+
+def _change(sheet: Sheet, carried: Carried, at: int, change: Change) -> None:
+    """Limits, tiers and assets are others from here on."""
+    only_tiers = bool(change.tiers) and not (change.limits or change.assets or change.roles)
+    sheet.changes.append((at, int(only_tiers), encode(change)))
+    sheet.tiers += [(at, each.holder, each.tier) for each in change.tiers]
+    for asset in change.assets:
+        sheet.founded[asset.code] = asset
+        if asset.code not in carried.codes:
+            sheet.assets.append((carried.name_code(asset.code), asset.code, None, None))
+
+
+def _open(sheet: Sheet, carried: Carried, at: int, transaction: Any, account: bytes) -> None:
+    """An account begins to exist."""
+    number, _ = carried.accounts[account]
+    bank = carried.accounts[transaction.account][1]
+    carried.accounts[account] = number, bank
+    row = (number, account, bank, carried.next_serial(bank), transaction.tier, at)
+    (sheet.accounts if account in sheet.accounts else sheet.opened)[account] = row
+    sheet.addresses[account] = first_address(account, transaction.keys)
+    sheet.spenders[number] = spenders(transaction.keys, transaction.threshold)
+
+
+def _numbered(
+    sheet: Sheet, carried: Carried, sides: Iterable[tuple[bytes, str]]
+) -> set[tuple[int, int]]:
+    """(account, asset) of every entry that there may be, as the numbers that `entries` has for them."""
+    accounts, existing = carried.accounts, carried.existing
+    numbered = {(accounts[account][0], existing.get(code, NO_ASSET)) for account, code in sides}
+    if sheet.founded:  # in the middle of these blocks: either may be meant
+        fresh = [carried.codes[code] for code in sheet.founded]
+        numbered |= {(account, asset) for account, _ in numbered for asset in fresh}
+    return numbered
+
+
+def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pair]) -> None:
+    """The rows of a block's transactions, and their entries.
+
+    Nearly all of them are settled transfers. This loop writes those itself, since a call for each entry would take half as long again.
+    """
+    accounts, existing, last = carried.accounts, carried.existing, carried.last
+    pay, enter, move = sheet.payments.append, sheet.entries.append, sheet.moves.append
+    quarter = block.header.time_ms // QUARTER_MS
+    ids = id_ends([ended.id for _, ended in pairs])
+    digests = id_ends([ended.digest for _, ended in pairs])
+    places = count(block.header.height << INDEX_BITS)
+    transfer: Any
+    for at, (transfer, ended), id_end, digest_end in zip(places, pairs, ids, digests, strict=False):
+        if ended.kind != TRANSFER or ended.status != SETTLED:
+            _write_other(sheet, carried, at, quarter, (transfer, ended), (id_end, digest_end))
+            continue
+        payer, payer_bank = accounts[ended.account]
+        payee, payee_bank = accounts[transfer.creditor]
+        asset, minor = existing[transfer.asset], transfer.amount_minor
+
+        number, balance_minor, out_minor = last[payer, asset]
+        number += 1
+        balance_minor -= minor
+        out_minor += minor
+        last[payer, asset] = number, balance_minor, out_minor
+        out = out_minor & LOW, out_minor >> 63
+        enter((payer, asset, at, 0, payee, -minor, balance_minor, number, *out))
+        if not number % STRETCH:
+            sheet.stretches.append((payer, asset, at))
+
+        number, balance_minor, out_minor = last[payee, asset]
+        number += 1
+        balance_minor += minor
+        last[payee, asset] = number, balance_minor, out_minor
+        out = out_minor & LOW, out_minor >> 63
+        enter((payee, asset, at, 1, payer, minor, balance_minor, number, *out))
+        if not number % STRETCH:
+            sheet.stretches.append((payee, asset, at))
+
+        move((quarter, payer_bank, payee_bank, asset, minor, 0, transfer.settle_by_ms != 0))
+        pay((at, TRANSFER, payer, payee, asset, minor, SETTLED, 0, ended.cause, ended.id, id_end, digest_end, _said(ended.findings), None if transfer.payload_root == ZERO else transfer.payload_root))  # fmt: skip
+
+
+def _write_other(
+    sheet: Sheet, carried: Carried, at: int, quarter: int, pair: Pair, ends: tuple[int, int]
+) -> None:
+    """The row of anything but a settled transfer, and its entry, if it is a payment."""
+    transaction: Any
+    transaction, ended = pair
+    kind, reason = ended.kind, ended.reason
+    payer, payer_bank = carried.accounts[ended.account]
+    payee = payee_bank = asset = amount_minor = None
+    held, named = NO_ASSET, None
+    if kind in _PAY:
+        named = named_by(transaction) or None
+        payee, payee_bank = carried.accounts[transaction.creditor]
+        amount_minor, code = transaction.amount_minor, transaction.asset
+        asset, held = carried.codes[code], carried.existing.get(code, NO_ASSET)
+        settled, waits = ended.status == SETTLED, ended.status in WAITS
+        if kind == ISSUE and settled:
+            _enter(sheet, carried, (payee, held, at, 1), None, amount_minor)
+            key = quarter, present(payee_bank, "an issue to nobody's account"), held
+            sheet.issued[key] = sheet.issued.get(key, 0) + amount_minor
+        else:
+            leaves_minor = amount_minor if settled or waits else 0
+            _enter(sheet, carried, (payer, held, at, 0), payee, -leaves_minor)
+            if settled:
+                _enter(sheet, carried, (payee, held, at, 1), payer, amount_minor)
+                move = quarter, payer_bank, payee_bank, held, amount_minor, 0, False
+                sheet.moves.append(move)
+        if waits:
+            begun = Waiting(payer, payer_bank, payee, payee_bank, held, amount_minor, named)
+            sheet.begun[ended.digest] = begun
+            until_ms = transaction.valid_until_ms
+            sheet.waits.append(
+                (
+                    ended.digest,
+                    at,
+                    payer,
+                    payee,
+                    held,
+                    amount_minor,
+                    until_ms,
+                    None,
+                    named,
+                    None,
+                    None,
+                )
+            )
+    elif len(parties := _parties(pair)) > 1:
+        payee = carried.accounts[parties[1]][0]
+    if kind == DECIDE and ended.status == SETTLED:
+        sheet.decisions.append((transaction.payment, at))
+    if isinstance(transaction, Change) and ended.status == SETTLED:
+        for founded in transaction.assets:
+            carried.existing[founded.code] = carried.codes[founded.code]
+    if reason and ended.status not in WAITS:
+        sheet.moves.append(
+            (quarter, payer_bank, payee_bank, held, amount_minor or 0, reason, False)
+        )
+    sheet.payments.append(
+        (at, kind, payer, payee, asset, amount_minor, ended.status, reason, ended.cause, ended.id, *ends, _said(ended.findings), named)
+    )  # fmt: skip
+
+
+def _write_later(
+    sheet: Sheet, carried: Carried, waiting: dict[bytes, Waiting], block: Block, its: _Read
+) -> None:
+    """The rows of payments that had waited and ended in this block, and their entries: the money goes on, or back."""
+    quarter = block.header.time_ms // QUARTER_MS
+    first = (block.header.height << INDEX_BITS) + len(its.pairs)
+    for at, ended in enumerate(its.later, first):
+        payer, payer_bank, payee, payee_bank, asset, minor, named = waiting[ended.digest]
+        settled = ended.status == SETTLED
+        _enter(sheet, carried, (payer, asset, at, 0), payee, 0 if settled else minor)
+        if settled:
+            _enter(sheet, carried, (payee, asset, at, 1), payer, minor)
+        sheet.ends.append((ended.digest, at))
+        sheet.moves.append((quarter, payer_bank, payee_bank, asset, minor, ended.reason, False))
+        ends = id_ends([ended.id, ended.digest])
+        sheet.payments.append(
+            (at, ended.kind, payer, payee, asset, minor, ended.status, ended.reason, ended.cause, ended.id, *ends, None, named)
+        )  # fmt: skip
+
+
+def _said(findings: tuple[Found, ...]) -> bytes | None:
+    """The findings, if a rule said more than ALLOW, or had four fifths of its limit used. A score is nothing that is used up."""
+    for each in findings:
+        is_near = 5 * each.observed_minor >= 4 * each.threshold_minor > 0 and each.rule != R28
+        if each.outcome or is_near:
+            return _encode(findings)
+    return None
+
+
+def _enter(
+    sheet: Sheet,
+    carried: Carried,
+    place: tuple[int, int, int, int],
+    other: int | None,
+    received_minor: int,
+) -> None:
+    """One entry on top of the last one; `place` is its (account, asset, position, side). Below 0: it left the account."""
+    number, balance_minor, out_minor = carried.last[place[:2]]
+    number += 1
+    balance_minor += received_minor
+    if received_minor < 0:
+        out_minor -= received_minor
+    carried.last[place[:2]] = number, balance_minor, out_minor
+    out = out_minor & LOW, out_minor >> 63
+    sheet.entries.append((*place, other, received_minor, balance_minor, number, *out))
+    if not number % STRETCH:
+        sheet.stretches.append(place[:3])

@@ -1,0 +1,213 @@
+"""Which accounts there are, and how much of its limits an account has used.
+
+The sums are those of the rules (`contracts.aml`): an entry carries all that ever left, so 24 hours are the difference of two rows.
+"""
+
+from collections.abc import Iterable, Iterator
+from fractions import Fraction
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.contracts.aml import Window, headroom
+from tallystick.contracts.aml.active_limits import rules_of
+from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hour_of
+from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.services.books.cursor import first_of, last_of
+from tallystick.services.books.queries.active_limits import limits_now
+from tallystick.services.books.queries.index_ranges import assets_held, of_bank
+from tallystick.services.books.queries.name_lookup import (
+    assets,
+    bank_name,
+    own_account,
+    parties,
+    tier_at,
+)
+from tallystick.services.books.queries.periods import height_at
+from tallystick.services.books.queries.running_totals import standing
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.unknown_entries import known_findings
+from tallystick.services.books.view_models import KnownAccount, Usage
+from tallystick.services.books.visibility import Viewer
+
+ACCOUNTS_MAX: Final = 200
+"""On one page."""
+NOTED_MAX: Final = 1_000
+"""Payments with findings that are read to find out who is near a limit."""
+NEAR: Final = Fraction(4, 5)
+"""An account that has used this part of its limit is near it."""
+
+
+def accounts_of(
+    look: Look,
+    viewer: Viewer,
+    participant: int | None = None,
+    after: bytes | None = None,
+    limit: int = 50,
+) -> tuple[KnownAccount, ...]:
+    """Accounts whose history the viewer may ask for, of one bank or of all: each bank's root account first, then in the order in which
+    they were opened. `after`: the last one of the page before."""
+    limit = max(1, min(limit, ACCOUNTS_MAX))
+    if viewer.is_customer:
+        found = _known(look, viewer.accounts)
+        return tuple(each for each in found if after is None or each.account > after)[:limit]
+    numbers = sorted(bank.id for bank in look.genesis.participants)
+    banks = [
+        bank
+        for bank in numbers
+        if participant in (None, bank) and (viewer.everything or viewer.bank == bank)
+    ]
+    serial = 0
+    if after is not None:
+        (last,) = _known(look, (after,)) or (None,)
+        if last is None:
+            return ()
+        banks, serial = [bank for bank in banks if bank >= last.participant], last.serial + 1
+        serial = serial if banks[:1] == [last.participant] else 0
+    found = []
+    chain = chain_of(genesis_hash(look.genesis))
+    for bank in banks:
+        # The ledger makes an account's id from its bank and serial, so no index by bank is needed.
+        wanted = range(serial, serial + limit - len(found))
+        ids = [account_id(chain, ParticipantId(bank), each) for each in wanted]
+        found += sorted(_known(look, ids), key=lambda each: each.serial)
+        serial = 0
+        if len(found) >= limit:
+            break
+    return tuple(found)
+
+
+def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
+    """Those of these accounts that exist, by account."""
+    columns = look.tables.accounts.c
+    rows = look.connection.execute(
+        select(columns.account, columns.participant, columns.serial, tier_at(look))
+        .where(
+            columns.account.in_(list(ids)),
+            columns.participant.is_not(None),
+            columns.opened <= last_of(look.as_of.height),
+        )
+        .order_by(columns.account)
+    )
+    return [
+        KnownAccount(account, bank, bank_name(look, bank), serial, tier)
+        for account, bank, serial, tier in rows
+    ]
+
+
+def usage(look: Look, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
+    """What the account may still send of each asset that it ever held. Nothing for a customer's own token: what a rule sees is for his
+    bank."""
+    number = own_account(look, viewer, account)
+    if viewer.is_customer:
+        return ()
+    held = assets(look, assets_held(look, number))
+    found = _usages(look, [(number, asset) for asset in held])
+    return tuple(sorted(found, key=lambda each: each.asset.code))
+
+
+def allowance(look: Look, viewer: Viewer, account: bytes, code: str) -> Usage | None:
+    """How much of an asset an account may still send, also for its customer: both limits are public, and the sums are his own payments. None
+    if it holds none of the asset."""
+    number = own_account(look, viewer, account)
+    held = assets(look, assets_held(look, number))
+    wanted = [(number, asset) for asset, found in held.items() if found.code == code]
+    return next(_usages(look, wanted), None)
+
+
+def near_limits(look: Look, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...]:
+    """Accounts that have used at least four fifths of their limit for 24 hours, the fullest first.
+
+    Found among the newest payments of which a rule said so: at most `NOTED_MAX` of them are read.
+    """
+    if viewer.is_customer or viewer.sees_nothing:
+        return ()
+    found = list(_usages(look, _noted(look, viewer, 2 * limit)))
+    near = [each for each in found if _share(each.used_minor, each.limit_minor) >= NEAR]
+    near.sort(key=lambda each: _share(each.used_minor, each.limit_minor), reverse=True)
+    return tuple(near[:limit])
+
+
+def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
+    """(account, asset) of payers that were near a limit within the last 24 hours, those who were nearest first."""
+    payments = look.tables.payments.c
+    newest = (
+        select(payments.position, payments.payer, payments.asset, payments.findings)
+        .where(
+            payments.findings.is_not(None),
+            payments.position.between(_since(look), last_of(look.as_of.height)),
+        )
+        .order_by(payments.position.desc())
+        .limit(NOTED_MAX)
+        .subquery()
+    )
+    statement = select(newest.c.payer, newest.c.asset, newest.c.findings)
+    if not viewer.everything:
+        statement = statement.where(of_bank(look, newest.c.payer, viewer.bank or 0))
+    nearest: dict[tuple[int, int], Fraction] = {}
+    for payer, asset, findings in look.connection.execute(statement):
+        for finding in known_findings(findings):
+            if finding.rule == R04:
+                share = _share(finding.observed_minor, finding.threshold_minor)
+                nearest[payer, asset] = max(share, nearest.get((payer, asset), share))
+    return sorted(nearest, key=lambda pair: nearest[pair], reverse=True)[:limit]
+
+
+def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
+    """How full the limits of these (account, asset) are, as the next payment would meet them."""
+    pairs = list(pairs)
+    people, codes = (
+        parties(look, {each for each, _ in pairs}),
+        assets(look, {each for _, each in pairs}),
+    )
+    rules = rules_of(limits_now(look))
+    time_ms, since = look.as_of.time_ms, _since(look)
+    tiers = _tiers(look, people)
+    for account, asset in pairs:
+        now = standing(look, account, asset, last_of(look.as_of.height))
+        sent_minor = now.sent_since(standing(look, account, asset, since - 1))
+        sent_minor -= _set_aside(look, account, asset, since)
+        window = Window(hour_of(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
+        left = headroom(rules, tiers[account], window, codes[asset].code, time_ms)
+        yield Usage(
+            people[account],
+            codes[asset],
+            left.sent_minor,
+            left.limit_minor,
+            left.cap_minor,
+            left.headroom_minor,
+        )
+
+
+def _set_aside(look: Look, account: int, asset: int, since: int) -> int:
+    """What left the account to wait for a person: a person looks at it, so no limit counts it, however it ends."""
+    waits = look.tables.waits.c
+    amounts = look.connection.scalars(
+        select(waits.amount_minor).where(
+            waits.payer == account,
+            waits.asset == asset,
+            waits.position.between(since, last_of(look.as_of.height)),
+        )
+    )
+    return sum(amounts)
+
+
+def _tiers(look: Look, numbers: Iterable[int]) -> dict[int, int]:
+    columns = look.tables.accounts.c
+    rows = look.connection.execute(
+        select(columns.number, tier_at(look)).where(columns.number.in_(list(numbers)))
+    )
+    return {number: tier or 0 for number, tier in rows}
+
+
+def _since(look: Look) -> int:
+    """The first position that counts for the rolling 24 hours."""
+    begin_ms = (hour_of(look.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
+    return first_of(height_at(look, begin_ms - 1) + 1)
+
+
+def _share(used_minor: int, limit_minor: int | None) -> Fraction:
+    return Fraction(used_minor, limit_minor) if limit_minor else Fraction(0)

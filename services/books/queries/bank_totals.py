@@ -1,0 +1,158 @@
+"""Sums for each bank over a day or a few: what it sent and received, how much liquidity it used, what was rejected and why.
+
+They are added up from `tables.flows`, which has one row for each bank, asset and quarter of an hour, so a day of millions of payments is
+a few hundred rows. A period is widened to whole quarters. A supervisor sees all banks, a bank only itself, and a token that is bound to
+single accounts sees none of these sums.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Row, select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.services.books.projection.bank_flows import QUARTER_MS, SETTLED
+from tallystick.services.books.queries.name_lookup import asset_number, assets, bank_name
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Flow, Quarter, Refusals
+from tallystick.services.books.visibility import Viewer
+
+DAYS_MAX: Final = 7
+"""The longest period, in days."""
+USUAL_DAYS: Final = 7
+"""The average of so many days before counts as usual."""
+_DAY_MS: Final = 86_400_000
+_DAY_QUARTERS: Final = 96
+
+
+def flows(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
+    """Return what each bank sent and received of each asset between two times, sorted by asset and bank."""
+    table = look.tables.flows.c
+    rows = look.connection.execute(
+        select(look.tables.flows)
+        .where(*_seen(look, viewer), *_within(look, from_ms, to_ms), table.asset != 0)
+        .order_by(table.asset, table.bank, table.quarter)
+    ).all()
+    codes = assets(look, {row.asset for row in rows})
+    days: defaultdict[tuple[int, int], list[Row[Any]]] = defaultdict(list)
+    for row in rows:
+        if row.asset in codes and row.bank >= 0:
+            days[row.asset, row.bank].append(row)
+    found = []
+    for (asset, bank), quarters in days.items():
+        settled = [row for row in quarters if row.reason == SETTLED]
+        refused = [row for row in quarters if row.reason != SETTLED]
+        late = RejectReason.SETTLE_BY_PASSED.number
+        found.append(
+            Flow(
+                participant=bank,
+                bank=bank_name(look, bank),
+                asset=codes[asset],
+                in_minor=sum(row.in_minor for row in settled),
+                out_minor=sum(row.out_minor for row in settled),
+                payments=sum(row.payments for row in settled),
+                refused=sum(row.payments for row in refused),
+                liquidity_max_minor=_liquidity_max(settled),
+                timed=sum(row.timed for row in settled),
+                timed_minor=sum(row.timed_minor for row in settled),
+                missed=sum(row.payments for row in refused if row.reason == late),
+            )
+        )
+    return tuple(sorted(found, key=lambda flow: (flow.asset.code, flow.participant)))
+
+
+def _liquidity_max(quarters: Iterable[Row[Any]]) -> int:
+    """Return the largest amount by which the payments that a bank had sent exceeded those that it had received. Takes quarters in order of time."""
+    net = lowest = 0
+    for row in quarters:
+        lowest = min(lowest, net + row.lowest_minor)
+        net += row.in_minor - row.out_minor
+    return -lowest
+
+
+def throughput(
+    look: Look, viewer: Viewer, asset: str, from_ms: int, to_ms: int
+) -> tuple[Quarter, ...]:
+    """Return what was paid of an asset in each quarter of an hour; quarters without a payment are left out."""
+    table = look.tables.flows.c
+    rows = look.connection.execute(
+        select(table.quarter, table.out_minor, table.payments)
+        .where(
+            *_seen(look, viewer),
+            *_within(look, from_ms, to_ms),
+            table.asset == asset_number(look, asset),
+            table.reason == SETTLED,
+            table.payments > 0,
+        )
+        .order_by(table.quarter)
+    ).all()
+    return tuple(
+        Quarter(
+            quarter * QUARTER_MS,
+            sum(row.out_minor for row in its),
+            sum(row.payments for row in its),
+        )
+        for quarter, its in ((at, list(each)) for at, each in groupby(rows, key=_quarter_of))
+    )
+
+
+def _quarter_of(row: Row[Any, Any, Any]) -> int:
+    return int(row.quarter)
+
+
+def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refusals, ...]:
+    """Return how many payments did not settle, by reason and asset, the most frequent first, each with the usual number for that time of day."""
+    table = look.tables.flows.c
+    low, high = from_ms // QUARTER_MS, -(-min(to_ms, look.as_of.time_ms + 1) // QUARTER_MS)
+    rows = look.connection.execute(
+        select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
+            *_seen(look, viewer),
+            *_within(look, from_ms, to_ms, USUAL_DAYS),
+            table.reason != SETTLED,
+        )
+    ).all()
+    codes = assets(look, {row.asset for row in rows})
+    now: defaultdict[tuple[int, int], list[int]] = defaultdict(lambda: [0, 0])
+    usual: defaultdict[tuple[int, int], int] = defaultdict(int)
+    for row in rows:
+        key = row.reason, row.asset
+        if row.quarter >= low:
+            now[key][0] += row.payments
+            now[key][1] += row.out_minor
+        elif (row.quarter - low) % _DAY_QUARTERS < high - low:
+            usual[key] += row.payments
+    found = [
+        Refusals(
+            reason=BY_NUMBER[reason],
+            asset=codes.get(asset),
+            payments=now[reason, asset][0],
+            asked_minor=now[reason, asset][1],
+            usual=usual[reason, asset] / USUAL_DAYS,
+        )
+        for reason, asset in now.keys() | usual.keys()
+        if reason in BY_NUMBER  # not a reason of a later release
+    ]
+    return tuple(
+        sorted(found, key=lambda each: (-each.payments, each.reason.number, str(each.asset)))
+    )
+
+
+def _seen(look: Look, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
+    """Return the condition that leaves only the banks whose sums the viewer may see."""
+    if viewer.everything:
+        return ()
+    bank = -2 if viewer.bank is None else viewer.bank  # no bank has that number
+    return (look.tables.flows.c.bank == bank,)
+
+
+def _within(
+    look: Look, from_ms: int, to_ms: int, days_before: int = 0
+) -> Sequence[ColumnElement[bool]]:
+    """Return the condition for the quarters of a period, and of `days_before` days before it."""
+    if not 0 <= to_ms - from_ms <= DAYS_MAX * _DAY_MS:
+        raise Refused(RejectReason.BAD_REQUEST, f"Banks are compared over {DAYS_MAX} days at most.")
+    quarter, begin_ms = look.tables.flows.c.quarter, from_ms - days_before * _DAY_MS
+    return quarter >= begin_ms // QUARTER_MS, quarter < -(-to_ms // QUARTER_MS)

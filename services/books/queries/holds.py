@@ -1,0 +1,214 @@
+"""Payments that wait for a person: what an officer has to decide, what has been decided, and what this payer usually does.
+
+Who sees a case says `seeing`, as for every payment. Not here: who may decide (the ledger says), what is decided (`wallet._api.holds`).
+"""
+
+from collections.abc import Mapping, Sequence
+from statistics import median_low
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, and_, func, or_, select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place, first_of, last_of, place_at
+from tallystick.services.books.queries.index_ranges import of_bank, payment_range
+from tallystick.services.books.queries.name_lookup import account_number, parties
+from tallystick.services.books.queries.payer_activity import activity_since
+from tallystick.services.books.queries.row_mapping import payments_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Case, CasePage, KnownPayment, Ruled, Usual
+from tallystick.services.books.visibility import SEEN, Shown, Viewer
+
+CASES_MAX: Final = 200
+"""Cases on one page."""
+USUAL_DAYS: Final = 30
+USUAL_PAYMENTS: Final = 200
+"""The newest payments that are looked at to say what is usual."""
+
+_DAY_MS: Final = 86_400_000
+
+
+def waiting(
+    look: Look, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
+) -> CasePage:
+    """Return one page of held payments, oldest first."""
+    waits = look.tables.waits.c
+    end = last_of(look.as_of.height)
+    still = and_(waits.position <= end, or_(waits.ended.is_(None), waits.ended > end))
+    return _page(look, viewer, still, limit, after, usual=True)
+
+
+def decided(
+    look: Look,
+    viewer: Viewer,
+    first: int,
+    last: int,
+    limit: int = CASES_MAX,
+    after: Place | None = None,
+) -> CasePage:
+    """Return one page of the holds that ended in blocks `first` to `last`, oldest hold first."""
+    ended = look.tables.waits.c.ended
+    end = min(last_of(last), last_of(look.as_of.height))
+    return _page(look, viewer, ended.between(first_of(first), end), limit, after, usual=False)
+
+
+def lapsing(look: Look, before_ms: int) -> int:
+    """Return how many payments that wait end by themselves before this time, of all banks."""
+    waits = look.tables.waits.c
+    still = waits.ended.is_(None), waits.until_ms < before_ms
+    return look.connection.scalar(select(func.count()).where(*still)) or 0
+
+
+def case_of(look: Look, viewer: Viewer, digest: bytes) -> Case:
+    """Return one case. `Refused(NOT_FOUND)` if no payment with this digest waits or did, as far as the viewer may know."""
+    named = look.tables.waits.c.digest == digest
+    for case in _page(look, viewer, named, 1, None, usual=True).cases:
+        return case
+    raise Refused(RejectReason.NOT_FOUND, "No payment with this digest waits, or waited.")
+
+
+def _page(
+    look: Look,
+    viewer: Viewer,
+    wanted: ColumnElement[bool],
+    limit: int,
+    after: Place | None,
+    usual: bool,
+) -> CasePage:
+    if not 1 <= limit <= CASES_MAX:
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CASES_MAX}.")
+    position = look.tables.waits.c.position
+    visible = select(look.tables.waits).where(wanted, _own(look, viewer))
+    later = visible if after is None else visible.where(position > after.position)
+    rows = look.connection.execute(later.order_by(position).limit(limit + 1)).all()
+    has_more, total = len(rows) > limit, len(rows)
+    if has_more or after is not None:
+        total = look.connection.scalar(visible.with_only_columns(func.count(position))) or 0
+    cursor = place_at(rows[limit - 1].position) if has_more else None
+    return CasePage(_cases(look, viewer, rows[:limit], usual), total, cursor)
+
+
+def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tuple[Case, ...]:
+    end = last_of(look.as_of.height)
+    positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
+    found = payments_at(look, viewer, positions)
+    decisions = _decisions(look, rows)
+    is_reviewer = usual and not viewer.is_customer
+    open_holds = [row for row in rows if row.ended is None or row.ended > end]
+    activity = activity_since(look, open_holds) if is_reviewer else {}
+    cases = []
+    for row in rows:
+        payment = found.get(row.position)
+        if payment is None:
+            continue
+        ended = found.get(row.ended) if row.ended is not None and row.ended <= end else None
+        party = payment.payee
+        side = viewer.side(
+            payment.payer.account,
+            payment.payer.participant,
+            None if party is None else party.account,
+            None if party is None else party.participant,
+        )
+        decides = Shown.FINDINGS in SEEN[side]
+        cases.append(
+            Case(
+                payment=payment,
+                digest=row.digest,
+                until_ms=row.until_ms,
+                ended=ended,
+                decisions=decisions.get(row.digest, ()) if decides else (),
+                usual=_usual(look, row) if decides and usual else None,
+                since_held=activity.get(row.digest) if decides else None,
+            )
+        )
+    return tuple(cases)
+
+
+def _own(look: Look, viewer: Viewer) -> ColumnElement[bool]:
+    """The condition that the payer is the viewer's, or that he sees everybody."""
+    payer = look.tables.waits.c.payer
+    if viewer.everything:
+        return payer == payer
+    if viewer.bank is not None:
+        return of_bank(look, payer, viewer.bank)
+    return payer.in_([account_number(look, account) for account in sorted(viewer.accounts)])
+
+
+def payments_at(look: Look, viewer: Viewer, positions: set[int]) -> Mapping[int, KnownPayment]:
+    """Return the payments at these positions that the viewer may know of."""
+    if not positions:
+        return {}
+    statement = payment_range(look, (), ()).found
+    position = look.tables.payments.c.position
+    rows = look.connection.execute(statement.where(position.in_(sorted(positions)))).all()
+    return {payment.place.position: payment for payment in payments_of(look, viewer, rows)}
+
+
+def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, ...]]:
+    """Return who decided about each of these payments."""
+    places = {at for row in rows for at in (row.first_decision, row.decision) if at is not None}
+    if not places:
+        return {}
+    payments, blocks, end = look.tables.payments.c, look.tables.blocks.c, last_of(look.as_of.height)
+    made = {
+        row.position: row.payer
+        for row in look.connection.execute(
+            select(payments.position, payments.payer).where(payments.position.in_(sorted(places)))
+        )
+        if row.position <= end
+    }
+    heights = {place_at(position).height for position in made}
+    times = dict(
+        tuple(row)
+        for row in look.connection.execute(
+            select(blocks.height, blocks.time_ms).where(blocks.height.in_(sorted(heights)))
+        )
+    )
+    people = parties(look, set(made.values()))
+    return {
+        row.digest: tuple(
+            Ruled(place_at(at), times[place_at(at).height], people[made[at]])
+            for at in (row.first_decision, row.decision)
+            if at in made
+        )
+        for row in rows
+    }
+
+
+def _usual(look: Look, row: Any) -> Usual:
+    """What the payer sent of this asset before, with the payments that settled alone."""
+    entries, payments = look.tables.entries.c, look.tables.payments.c
+    blocks = look.tables.blocks.c
+    began_ms = look.connection.scalar(
+        select(blocks.time_ms).where(blocks.height == place_at(row.position).height)
+    )
+    since = (
+        select(blocks.height)
+        .where(blocks.time_ms >= (began_ms or 0) - USUAL_DAYS * _DAY_MS)
+        .order_by(blocks.time_ms)
+        .limit(1)
+    )
+    first = look.connection.scalar(since) or 0
+    sent = look.connection.execute(
+        select(payments.amount_minor, payments.payee)
+        .join_from(look.tables.entries, look.tables.payments, payments.position == entries.position)
+        .where(
+            entries.account == row.payer,
+            entries.asset == row.asset,
+            entries.side == 0,
+            entries.position.between(first_of(first), row.position - 1),
+            payments.status == int(Status.SETTLED),
+        )
+        .order_by(entries.position.desc())
+        .limit(USUAL_PAYMENTS)
+    ).all()
+    amounts = [each.amount_minor for each in sent]
+    return Usual(
+        payments=len(sent),
+        days=USUAL_DAYS,
+        largest_minor=max(amounts, default=0),
+        typical_minor=median_low(amounts) if amounts else 0,
+        to_this_payee=sum(each.payee == row.payee for each in sent),
+    )

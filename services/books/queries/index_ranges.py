@@ -1,0 +1,202 @@
+"""The index ranges that a question is answered from.
+
+An account's entries stand by (account, asset, position): one range for each asset that it ever had anything to do with. All payments
+stand by position. What did not settle has small indexes of its own: by reason, by payer, by payee.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from sqlalchemy import (
+    ColumnElement,
+    FromClause,
+    Select,
+    and_,
+    case,
+    func,
+    literal_column,
+    not_,
+    or_,
+    select,
+)
+
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.services.books.projection.holds import WAITS
+from tallystick.services.books.projection.writer_cache import NO_ASSET
+from tallystick.services.books.queries.index_scan import Range
+from tallystick.services.books.queries.name_lookup import asset_number, exists
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.read_snapshot import Look
+
+Conditions = Sequence[ColumnElement[bool]]
+ISSUE: Final = NUMBER_OF[Issue]
+"""Its kind's number: it has no payer's side, since nobody's balance falls."""
+PAYER: Final = 0
+PAYEE: Final = 1
+"""Sides of a payment, as in `entries.side`."""
+
+
+def assets_held(look: Look, account: int) -> list[int]:
+    """Numbers of the assets in which an account has entries, `NO_ASSET` among them if it named one that does not exist.
+
+    One seek for each, however many entries there are.
+    """
+    entries = look.tables.entries.c
+    return _different(look, entries.asset, entries.account == account)
+
+
+def entry_ranges(
+    look: Look, account: int, asset: str | None, conditions: Conditions
+) -> Iterator[Range]:
+    """What one account's balances changed by, asset by asset, or of one asset."""
+    entries, payments = look.tables.entries, look.tables.payments.c
+    chosen, more = None, list(conditions)
+    if asset is not None:
+        chosen = asset_number(look, asset)
+        if not exists(look, chosen):
+            more.append(payments.asset == chosen)
+            chosen = NO_ASSET
+    joined = entries.join(look.tables.payments, payments.position == entries.c.position)
+    for each in assets_held(look, account):
+        if chosen in (None, each):
+            here = and_(entries.c.account == account, entries.c.asset == each)
+            yield Range(
+                found=_entry_rows(look, joined).where(here, *more),
+                looked=select(entries.c.position).where(here),
+                position=entries.c.position,
+                filtered=bool(more),
+            )
+
+
+def payment_range(look: Look, within: Conditions, conditions: Conditions) -> Range:
+    """Payments, whatever they changed. `within`: what an index knows of them; `conditions`: what each row must say."""
+    payments = look.tables.payments
+    return Range(
+        found=_payment_rows(look, payments, payments.c.payer.label("side")).where(
+            *within, *conditions
+        ),
+        looked=select(payments.c.position).where(*within),
+        position=payments.c.position,
+        filtered=bool(conditions),
+        scattered=bool(within),
+    )
+
+
+def side_range(look: Look, side: int, within: Conditions, conditions: Conditions) -> Range:
+    """The entries of all payers, or of all payees, in ledger order over all accounts.
+
+    They are read from the payments. Only the balance comes from `entries`, by one seek for each row that is shown; for a join, PostgreSQL
+    would read all entries first.
+    """
+    payments = look.tables.payments.c
+    issue, is_settled, pays = payments.kind == ISSUE, settled(look), side == PAYER
+    account = payments.payer if pays else payments.payee
+    other = payments.payee if pays else case((issue, None), else_=payments.payer)
+    has_entry = or_(not_(issue), not_(is_settled)) if pays else is_settled
+    moved_minor = _left_payer(look) if pays else case((is_settled, payments.amount_minor), else_=0)
+    entries = look.tables.entries.c
+    balance = select(entries.balance_minor).where(
+        entries.account == account,
+        entries.asset.in_((payments.asset, literal_column(str(NO_ASSET)))),
+        entries.position == payments.position,
+        entries.side == side,
+    )
+    columns: tuple[ColumnElement[Any], ...] = (
+        account.label("account"),
+        literal_column(str(side)).label("side"),
+        other.label("other"),
+        moved_minor.label("moved_minor"),
+        balance.scalar_subquery().label("balance_minor"),
+    )
+    return Range(
+        found=_payment_rows(look, look.tables.payments, *columns).where(
+            *within, payments.asset.is_not(None), has_entry, *conditions
+        ),
+        looked=select(payments.position).where(*within),
+        position=payments.position,
+        filtered=bool(conditions),
+        scattered=bool(within),
+    )
+
+
+def _left_payer(look: Look) -> ColumnElement[int]:
+    """What an outcome moved in the payer's account, as `entries` has it: money that waits has left it, and comes back unless the payee gets it."""
+    payments, is_settled = look.tables.payments.c, settled(look)
+    waited = payments.cause != int(Cause.TRANSACTION)
+    leaves = or_(is_settled, payments.status.in_(sorted(WAITS)))
+    return case(
+        (and_(waited, is_settled), 0),
+        (waited, payments.amount_minor),
+        (leaves, -payments.amount_minor),
+        else_=0,
+    )
+
+
+def unsettled(look: Look) -> ColumnElement[bool]:
+    """Return the condition of the indexes of unsettled payments, spelled as there: otherwise the database would not use them."""
+    return look.tables.payments.c.reason != literal_column("0")
+
+
+def issued(look: Look) -> ColumnElement[bool]:
+    """Return the condition of the index of issues, spelled as there."""
+    return look.tables.payments.c.kind == literal_column(str(ISSUE))
+
+
+def reasons_given(look: Look) -> list[int]:
+    """Numbers of the reasons for which anything ever did not settle."""
+    return _different(look, look.tables.payments.c.reason, unsettled(look))
+
+
+def of_bank(look: Look, number: ColumnElement[int], bank: int) -> ColumnElement[bool]:
+    """Whether the account of this number is the bank's: one seek for each row. Of an EXISTS, PostgreSQL would first read all accounts of
+    the bank."""
+    accounts = look.tables.accounts.alias()
+    participant = select(accounts.c.participant).where(accounts.c.number == number)
+    return participant.scalar_subquery() == bank
+
+
+def settled(look: Look) -> ColumnElement[bool]:
+    return look.tables.payments.c.status == int(Status.SETTLED)
+
+
+def _different(look: Look, column: ColumnElement[int], where: ColumnElement[bool]) -> list[int]:
+    """The different values of an index's next column: a seek for each, where DISTINCT would read the whole range."""
+    found = select(func.min(column).label("value")).where(where).cte("found", recursive=True)
+    after = select(func.min(column)).where(where, column > found.c.value).scalar_subquery()
+    found = found.union_all(select(after).where(found.c.value.is_not(None)))
+    rows = look.connection.execute(select(found.c.value).where(found.c.value.is_not(None)))
+    return [value for (value,) in rows]
+
+
+def _entry_rows(look: Look, source: FromClause) -> Select[Any]:
+    entries = look.tables.entries.c
+    columns: Iterable[ColumnElement[Any]] = (
+        entries.account,
+        entries.side,
+        entries.other,
+        entries.amount_minor.label("moved_minor"),
+        entries.balance_minor,
+    )
+    return _payment_rows(look, source, *columns)
+
+
+def _payment_rows(look: Look, source: FromClause, *more: ColumnElement[Any]) -> Select[Any]:
+    payments, blocks = look.tables.payments.c, look.tables.blocks
+    return select(
+        payments.position,
+        payments.kind,
+        payments.payer,
+        payments.payee,
+        payments.asset,
+        payments.amount_minor,
+        payments.status,
+        payments.reason,
+        payments.cause,
+        payments.id,
+        payments.findings,
+        payments.request,
+        blocks.c.time_ms,
+        *more,
+    ).select_from(source.outerjoin(blocks, blocks.c.height == height_in(payments.position)))

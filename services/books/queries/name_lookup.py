@@ -1,0 +1,153 @@
+"""The names behind the numbers in the tables: accounts with their banks, assets with their decimal places."""
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Final
+
+from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import ParticipantEntry
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import last_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import AsOf, Asset, Party
+from tallystick.services.books.visibility import Viewer
+
+NOBODY: Final = -1
+"""The number of an account that the tables do not know."""
+
+
+class UnknownAccount(Refused):
+    """The account did not exist at `as_of`. If a later block opens it, the caller may own it."""
+
+    def __init__(self, reason: RejectReason, detail: str, as_of: AsOf) -> None:
+        super().__init__(reason, detail)
+        self.as_of = as_of
+
+
+@lru_cache(maxsize=4)
+def _bank_names(participants: tuple[ParticipantEntry, ...]) -> Mapping[int, str]:
+    return {participant.id: participant.name for participant in participants}
+
+
+def bank_name(look: Look, participant: int | None) -> str:
+    """As in the genesis document; empty for an account that no bank has."""
+    if participant is None:
+        return ""
+    return _bank_names(look.genesis.participants).get(participant, f"participant {participant}")
+
+
+def parties(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Party]:
+    """Return account and bank for each of these account numbers; None is passed over."""
+    accounts = look.tables.accounts.c
+    wanted = {number for number in numbers if number is not None}
+    if not wanted:
+        return {}
+    rows = look.connection.execute(
+        select(accounts.number, accounts.account, accounts.participant).where(
+            accounts.number.in_(sorted(wanted))
+        )
+    )
+    return {
+        number: Party(account, participant, bank_name(look, participant))
+        for number, account, participant in rows
+    }
+
+
+def people_of(look: Look, named: Iterable[bytes]) -> Mapping[bytes, Party]:
+    """Return account and bank for each of these accounts that the tables know."""
+    accounts = look.tables.accounts.c
+    rows = look.connection.execute(
+        select(accounts.account, accounts.participant).where(accounts.account.in_(set(named)))
+    )
+    return {account: Party(account, bank, bank_name(look, bank)) for account, bank in rows}
+
+
+def assets(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
+    """Return the asset for each of these asset numbers; None is passed over."""
+    table = look.tables.assets.c
+    wanted = {number for number in numbers if number is not None}
+    if not wanted:
+        return {}
+    rows = look.connection.execute(
+        select(table.number, table.code, table.exponent).where(table.number.in_(sorted(wanted)))
+    )
+    return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
+
+
+def account_number(look: Look, account: bytes) -> int:
+    """The number of an account; `NOBODY` if nobody ever named it."""
+    accounts = look.tables.accounts.c
+    found = look.connection.execute(
+        select(accounts.number).where(accounts.account == account)
+    ).scalar()
+    return NOBODY if found is None else found
+
+
+def participant_of(look: Look, account: bytes) -> int | None:
+    """The bank of an account; None if there is no such account."""
+    accounts = look.tables.accounts.c
+    return look.connection.execute(
+        select(accounts.participant).where(accounts.account == account)
+    ).scalar()
+
+
+def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
+    """The number of an account whose history he may ask for.
+
+    `Refused(FOREIGN_ACCOUNT)` before a word about whether there is such an account, then `Refused(NOT_FOUND)`.
+    """
+    found = look.connection.execute(_named(look.tables.accounts), {"named": account}).one_or_none()
+    participant = None if found is None else found.participant
+    if not viewer.owns(account, participant):
+        if participant is None and viewer.bank is not None:
+            raise UnknownAccount(RejectReason.FOREIGN_ACCOUNT, "", look.as_of)
+        raise Refused(RejectReason.FOREIGN_ACCOUNT)
+    if found is None or participant is None:
+        missing = "There is no such account on the certified ledger."
+        raise UnknownAccount(RejectReason.NOT_FOUND, missing, look.as_of)
+    number: int = found.number
+    return number
+
+
+@lru_cache(maxsize=4)
+def _named(accounts: Table) -> Select[tuple[int, int | None]]:
+    """Select number and bank of an account. Nearly every question begins with it, so it is made once."""
+    named = accounts.c.account == bindparam("named")
+    return select(accounts.c.number, accounts.c.participant).where(named)
+
+
+def asset_number(look: Look, code: str) -> int:
+    """The number of an asset, or of a code that somebody once took for one. Else `Refused(BAD_REQUEST)` names those that exist."""
+    table = look.tables.assets.c
+    found: int | None = look.connection.execute(
+        select(table.number).where(table.code == code)
+    ).scalar()
+    if found is None:
+        known = ", ".join(sorted(asset.code for asset in look.genesis.assets)) or "none"
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"There is no asset {code!r} on this network; it has {known}."
+        )
+    return found
+
+
+def exists(look: Look, asset: int) -> bool:
+    """Whether the asset of this number is one of the network, and not somebody's mistake."""
+    table = look.tables.assets.c
+    exponent = select(table.exponent).where(table.number == asset)
+    return look.connection.execute(exponent).scalar() is not None
+
+
+def tier_at(look: Look) -> ColumnElement[int]:
+    """The tier that an account of the table `accounts` had after the block that is looked at: what it was before the first change since."""
+    accounts, tiers = look.tables.accounts.c, look.tables.tiers.c
+    before = (
+        select(tiers.before)
+        .where(tiers.account == accounts.number, tiers.position > last_of(look.as_of.height))
+        .order_by(tiers.position)
+        .limit(1)
+        .correlate(look.tables.accounts)
+        .scalar_subquery()
+    )
+    return func.coalesce(before, accounts.tier)

@@ -1,0 +1,107 @@
+"""The state of the network for supervisors: the members with their last votes, and the alarms of the books."""
+
+import zlib
+from collections.abc import Sequence
+from typing import Final
+
+from sqlalchemy import ColumnElement, and_, or_, select
+
+from tallystick.network.proofs.receipts import EPOCH_STEP
+from tallystick.network.wire.membership import MemberEntry
+from tallystick.node.core.sync.block_ranges import BLOCK_RUN
+from tallystick.services.books.node_status import NodeState, node_states
+from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.tables import ALARMS, EPOCHS, RECORDS
+from tallystick.services.books.view_models import AsOf, MemberState, OpenAlarm, VotingMember
+from tallystick.services.books.visibility import Viewer
+
+ALARMS_MAX: Final = 100
+CERTIFICATES_MAX: Final = 16
+"""The newest ones that are read to find a member's last vote."""
+
+BEHIND_MS: Final = 5_000
+"""A node is behind if another has a block that is so much newer than its last one."""
+
+
+def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
+    """Who votes in this epoch, how each one's node is, and the newest block that each has signed; for banks and supervisors."""
+    if viewer.is_customer or viewer.sees_nothing:
+        return ()
+    entries, votes = _voting(look), dict[int, AsOf]()
+    rows = look.connection.scalars(
+        select(RECORDS.c.data)
+        .where(RECORDS.c.last > 0, RECORDS.c.last <= look.as_of.height)
+        .order_by(RECORDS.c.last.desc())
+        .limit(CERTIFICATES_MAX)
+    )
+    for data in rows:
+        run = BLOCK_RUN.decode_own(zlib.decompress(data))
+        newest = run.blocks[-1].header
+        for vote in run.certificate.votes:
+            votes.setdefault(vote.signer, AsOf(newest.height, newest.time_ms))
+        if all(entry.id in votes for entry in entries):
+            break
+    states = () if look.is_past else node_states(look.connection)
+    return tuple(_member(look, entry, votes.get(entry.id), states) for entry in entries)
+
+
+def _member(
+    look: Look, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
+) -> VotingMember:
+    """One member, as its votes and its node say."""
+    own = next((each for each in states if each.node == entry.id), None)
+    heights = [each.height for each in states if each.height is not None]
+    height = None if own is None else own.height
+    return VotingMember(
+        id=entry.id,
+        name=entry.name,
+        participant=entry.participant,
+        bank=bank_name(look, entry.participant),
+        last_vote=vote,
+        state=_how(own, states),
+        height=height,
+        behind=0 if height is None else max(heights) - height,
+        answered_ms=None if own is None else own.answered_ms,
+        sentence="" if own is None else own.sentence,
+    )
+
+
+def _how(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
+    if own is None:
+        return MemberState.UNKNOWN
+    if not own.answers:
+        return MemberState.SILENT
+    if own.sentence:
+        return MemberState.HALTED
+    newest_ms = max(each.block_time_ms or 0 for each in all_)
+    late = newest_ms - (own.block_time_ms or 0) > BEHIND_MS
+    return MemberState.BEHIND if late else MemberState.LEVEL
+
+
+def _voting(look: Look) -> tuple[MemberEntry, ...]:
+    """The members of the epoch that is looked at."""
+    for data in look.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
+        step = EPOCH_STEP.decode_own(data)
+        if step.header.height <= look.as_of.height:
+            return step.members.members
+    return look.genesis.members
+
+
+def alarms(look: Look, viewer: Viewer) -> tuple[OpenAlarm, ...]:
+    """Alarms that have not ended, or had not at the time that is looked at, the oldest first. They may name any account, so only who reads
+    everything gets them."""
+    if not viewer.everything:
+        return ()
+    table = ALARMS.c
+    time_ms = look.as_of.time_ms
+    is_open: ColumnElement[bool] = table.ended_ms.is_(None)
+    if look.is_past:
+        is_open = and_(table.since_ms <= time_ms, or_(is_open, table.ended_ms > time_ms))
+    rows = look.connection.execute(
+        select(table.kind, table.since_ms, table.height, table.about, table.sentence)
+        .where(is_open)
+        .order_by(table.since_ms, table.number)
+        .limit(ALARMS_MAX)
+    )
+    return tuple(OpenAlarm(*row) for row in rows)

@@ -1,0 +1,285 @@
+"""Pages that were answered before, brought up to date instead of searched again.
+
+What a block did never changes, so an old page is wrong only in what came after it. It is kept with its height, and answers again together
+with what newer blocks added in front of it (or behind it, where the oldest come first). What may still change is not kept but read each
+time: references, and who may see what. Not here: where answers are kept (`caching`).
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Any, Final, Generic, TypeVar
+
+import msgspec
+from sqlalchemy import Select, Table, bindparam, func, literal_column, select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.cursor import INDEX_MAX, Place, last_of, place_at
+from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.queries.index_scan import FoundRows, cut
+from tallystick.services.books.queries.row_mapping import (
+    LINE_PARTIES,
+    PAYMENT_PARTIES,
+    AnyRow,
+    Names,
+    lines_of,
+    names_of,
+    payments_of,
+)
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Asset, KnownPayment, Line, Page, Party
+from tallystick.services.books.visibility import Viewer
+
+R = TypeVar("R")
+T = TypeVar("T", Line, KnownPayment)
+
+QUIET_ACCOUNTS_MAX: Final = 4
+"""Accounts of one question for which it is worth asking whether anything happened in them."""
+MOVED_AFTER: Final = 10
+"""Blocks without any news after which an old answer counts as one of today, so that they are not looked through again."""
+RENEWED_AFTER: Final = 200
+"""Blocks after which a search is made anew: by then what came since costs as much."""
+
+
+class _Row(msgspec.Struct, array_like=True, gc=False):
+    """The columns of `index_ranges`, in their order."""
+
+    position: int
+    kind: int
+    payer: int
+    payee: int | None
+    asset: int | None
+    amount_minor: int | None
+    status: int
+    reason: int
+    cause: int
+    id: bytes
+    findings: bytes | None
+    request: bytes | None
+    time_ms: int
+
+
+class PaymentRow(_Row, array_like=True, gc=False):
+    side: int
+
+
+class EntryRow(_Row, array_like=True, gc=False):
+    account: int
+    side: int
+    other: int | None
+    moved_minor: int
+    balance_minor: int
+
+
+class Since(msgspec.Struct, array_like=True):
+    """Up to where the books had come when an answer was kept."""
+
+    height: int
+    time_ms: int
+
+
+class Kept(msgspec.Struct, Generic[R], array_like=True):
+    """A page as it is kept: rows, and the names behind their numbers, which may be others in another database."""
+
+    since: Since
+    rows: list[R]
+    people: dict[int, Party]
+    codes: dict[int, Asset]
+    next: int | None
+    searched_to: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Listing(Generic[T]):
+    """One way to show rows."""
+
+    name: str
+    decoder: msgspec.msgpack.Decoder[Kept[Any]]
+    parties: Sequence[str]
+    show: Callable[[Look, Viewer, Sequence[AnyRow], Names], tuple[T, ...]]
+
+
+LINES: Final = Listing("lines", msgspec.msgpack.Decoder(Kept[EntryRow]), LINE_PARTIES, lines_of)
+PAYMENTS: Final = Listing(
+    "payments", msgspec.msgpack.Decoder(Kept[PaymentRow]), PAYMENT_PARTIES, payments_of
+)
+
+
+def page_of(
+    look: Look,
+    viewer: Viewer,
+    listing: Listing[T],
+    accounts: Sequence[bytes],
+    wanted: Wanted,
+    find: Callable[[Wanted], FoundRows],
+    holds: Callable[[Since], bool | None],
+) -> Page[T]:
+    """Return the page that `find(wanted)` finds, from memory as far as it is there.
+
+    `holds` says of an old answer whether it still holds as it is; None: something may have come since; False: it may not be used.
+    """
+
+    def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], Names]) -> Page[T]:
+        lines = [line for rows, names in parts for line in listing.show(look, viewer, rows, names)]
+        return Page(tuple(lines), look.as_of, found.next, found.searched_to)
+
+    memory = look.memory
+    names_a_bank = isinstance(wanted.other, int) or wanted.payer_bank is not None
+    if memory is None or wanted.id is not None or names_a_bank:
+        # References change, and an account may get its bank after it was first named.
+        found = find(wanted)
+        return shown(found, (found.rows, names_of(look, found.rows, listing.parties)))
+    question = _question(look, viewer, listing.name, accounts, wanted)
+
+    def kept_now(found: FoundRows, names: Names) -> Page[T]:
+        now = Since(look.as_of.height, look.as_of.time_ms)
+        quick = not accounts and found.searched_to is None and found.next is not None
+        if quick and not _is_over(now, found.next, wanted):
+            pass  # a search whose page is full at once costs no more than to look for news
+        elif _lasts(look, found.rows, names):
+            memory.keep(question, _encoded(look, found, names))
+        return shown(found, (found.rows, names))
+
+    def fits(answer: bytes) -> Page[T] | None:
+        kept = _decoded(listing, answer)
+        if kept is None or kept.since.height > look.as_of.height:
+            return None
+        ends = (None if each is None else place_at(each) for each in (kept.next, kept.searched_to))
+        old, old_names = FoundRows(kept.rows, *ends), Names(kept.people, kept.codes)
+        height = look.as_of.height
+        over = kept.since.height == height or _is_over(kept.since, old.next, wanted)
+        # What a search finds may change without a new payment, an account's own history may not.
+        held = True if over and (accounts or kept.since.height == height) else holds(kept.since)
+        if held is False:
+            return None
+        if held or over:
+            return shown(old, (old.rows, old_names))
+        if not accounts and height - kept.since.height > RENEWED_AFTER:
+            return None
+        behind = Place(kept.since.height, INDEX_MAX)
+        after = behind if wanted.after is None else max(behind, wanted.after)
+        new = find(replace(wanted, after=after))
+        names = names_of(look, new.rows, listing.parties)
+        if not new.rows and new.next is None and height - kept.since.height > MOVED_AFTER:
+            kept.since = Since(height, look.as_of.time_ms)
+            memory.keep(question, msgspec.msgpack.encode(kept))
+        if wanted.newest_first and new.next is not None:
+            return kept_now(new, names)  # what is new fills a page by itself
+        parts = [(new, names), (old, old_names)]
+        return shown(*_joined(parts if wanted.newest_first else parts[::-1], wanted.limit))
+
+    page = memory.recall(question, fits)
+    if page is None:
+        found = find(wanted)
+        page = kept_now(found, names_of(look, found.rows, listing.parties))
+    return page
+
+
+def _question(
+    look: Look, viewer: Viewer, name: str, accounts: Sequence[bytes], wanted: Wanted
+) -> bytes:
+    """Everything that an answer depends on, but for the height. An end that no block has reached yet is none."""
+    before, to_ms = wanted.before, wanted.to_ms
+    if before is not None and before.height > look.as_of.height:
+        before = None
+    if to_ms is not None and to_ms > look.as_of.time_ms:
+        to_ms = None
+    rights = viewer.everything, viewer.participant, sorted(viewer.accounts)
+    places = [None if place is None else place.position for place in (wanted.after, before)]
+    reason = None if wanted.reason is None else wanted.reason.number
+    filters = (wanted.asset, wanted.other, wanted.amount_min, wanted.amount_max, wanted.status)
+    times = wanted.from_ms, to_ms, wanted.issues
+    page = wanted.newest_first, wanted.limit
+    return msgspec.msgpack.encode(
+        (name, look.tables.generation, rights, accounts, places, times, filters, reason, page)
+    )
+
+
+def _is_over(since: Since, next_: Place | None, wanted: Wanted) -> bool:
+    """Whether no later block can add anything to a page of this height, which goes on at `next_`."""
+    if not wanted.newest_first and next_ is not None:
+        return True
+    if wanted.before is not None and wanted.before.height <= since.height:
+        return True
+    return wanted.to_ms is not None and wanted.to_ms <= since.time_ms
+
+
+def _joined(
+    parts: Sequence[tuple[FoundRows, Names]], limit: int
+) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], Names], ...]]:
+    """Return one page of two that follow each other, and the rows of each that are left in it, with their names."""
+    (first, first_names), (then, then_names) = parts
+    page = cut([*first.rows, *then.rows], limit, None)
+    if page.next is None:
+        page = FoundRows(page.rows, then.next, then.searched_to)
+    end = len(first.rows)
+    return page, (page.rows[:end], first_names), (page.rows[end:], then_names)
+
+
+def _lasts(look: Look, rows: Sequence[AnyRow], names: Names) -> bool:
+    """Whether all accounts and assets of these rows exist: one that does not may get its bank, or its decimal places, later."""
+    if any(party.participant is None for party in names.people.values()):
+        return False
+    if all(row.status == Status.SETTLED for row in rows):
+        return True
+    table = look.tables.assets.c
+    unknown = select(func.count()).where(table.number.in_(names.codes), table.exponent.is_(None))
+    return not look.connection.scalar(unknown)
+
+
+def _encoded(look: Look, found: FoundRows, names: Names) -> bytes:
+    return msgspec.msgpack.encode(
+        Kept(
+            since=Since(look.as_of.height, look.as_of.time_ms),
+            rows=[tuple(row) for row in found.rows],
+            people=dict(names.people),
+            codes=dict(names.codes),
+            next=None if found.next is None else found.next.position,
+            searched_to=None if found.searched_to is None else found.searched_to.position,
+        )
+    )
+
+
+def _decoded(listing: Listing[T], answer: bytes) -> Kept[AnyRow] | None:
+    """The page that was kept; None for bytes that are none."""
+    try:
+        return listing.decoder.decode(answer)
+    except msgspec.MsgspecError:
+        return None
+
+
+def is_quiet(look: Look, accounts: Sequence[int], height: int) -> bool:
+    """Whether nothing happened in these accounts after a block, as far as that is quickly said."""
+    if len(accounts) > QUIET_ACCOUNTS_MAX:
+        return False
+    newest = _newest_entry(look.tables.entries)
+    return all(
+        (look.connection.scalar(newest, {"account": account}) or 0) <= last_of(height)
+        for account in accounts
+    )
+
+
+@lru_cache(maxsize=4)
+def _newest_entry(entries: Table) -> Select[Any]:
+    """Select the position of an account's newest entry: one seek for each of its assets."""
+    asset, own = entries.c.asset, entries.c.account == bindparam("account")
+    held = select(func.min(asset).label("asset")).where(own).cte("held", recursive=True)
+    after = select(func.min(asset)).where(own, asset > held.c.asset).scalar_subquery()
+    held = held.union_all(select(after).where(held.c.asset.is_not(None)))
+    newest = select(func.max(entries.c.position)).where(own, asset == held.c.asset)
+    # Not correlated, it would join `held`, and read all entries of the account.
+    of_each = select(newest.correlate(held).scalar_subquery().label("newest")).select_from(held)
+    return select(func.max(of_each.subquery().c.newest))
+
+
+def was_paid_in_vain(look: Look, account: int, height: int) -> bool:
+    """Whether a payment to this account was refused after a block: only its payer has an entry for that."""
+    newest = look.connection.execute(_refused_to(look.tables.payments), {"account": account})
+    return (newest.scalar() or 0) > last_of(height)
+
+
+@lru_cache(maxsize=4)
+def _refused_to(payments: Table) -> Select[Any]:
+    refused = payments.c.reason != literal_column("0")  # spelled as in the index
+    own = payments.c.payee == bindparam("account")
+    return select(func.max(payments.c.position)).where(own, refused)

@@ -1,0 +1,92 @@
+"""What a payer has sent since one of their payments was held.
+
+A reviewer needs this to notice a payer who splits the held amount into payments below the limit.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.cursor import last_of
+from tallystick.services.books.projection.writer_cache import NO_ASSET
+from tallystick.services.books.queries.index_ranges import PAYER, assets_held, settled
+from tallystick.services.books.queries.name_lookup import assets
+from tallystick.services.books.queries.row_mapping import AnyRow
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Asset, PayerActivity
+
+SETTLED_MAX: Final = 1_000
+"""The newest settled payments of one payer and asset that are counted."""
+
+
+def activity_since(look: Look, holds: Sequence[AnyRow]) -> dict[bytes, tuple[PayerActivity, ...]]:
+    """Return the payer's later payments, by asset, for each of these rows of the table `waits`."""
+    by_payer: dict[int, list[AnyRow]] = defaultdict(list)
+    for hold in holds:
+        by_payer[hold.payer].append(hold)
+    found = {}
+    for payer, own in by_payer.items():
+        later = _later_payments(look, payer, min(hold.position for hold in own))
+        for hold in own:
+            summaries = (_summary(hold, asset, rows) for asset, rows in later.items())
+            found[hold.digest] = tuple(each for each in summaries if each.payments or each.held)
+    return found
+
+
+def _later_payments(look: Look, payer: int, after: int) -> Mapping[Asset, Sequence[AnyRow]]:
+    """Return the payments that settled or are still held, by asset, the newest first."""
+    entries, payments, waits = look.tables.entries.c, look.tables.payments.c, look.tables.waits.c
+    end = last_of(look.as_of.height)
+    columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
+    paid = columns.join_from(
+        look.tables.entries, look.tables.payments, payments.position == entries.position
+    ).where(
+        entries.account == payer,
+        entries.side == PAYER,
+        entries.position.between(after + 1, end),
+        settled(look),
+    )
+    held = columns.add_columns(waits.asset).join_from(
+        look.tables.waits, look.tables.payments, payments.position == waits.position
+    )
+    open_holds = look.connection.execute(
+        held.where(
+            waits.payer == payer,
+            waits.position.between(after + 1, end),
+            waits.ended.is_(None) | (waits.ended > end),
+        )
+    ).all()
+    named = assets(look, [each for each in assets_held(look, payer) if each != NO_ASSET])
+    found = {}
+    for number, asset in sorted(named.items(), key=lambda pair: pair[1].code):
+        newest = paid.where(entries.asset == number).order_by(entries.position.desc())
+        rows = look.connection.execute(newest.limit(SETTLED_MAX + 1)).all()
+        found[asset] = [*rows, *(each for each in open_holds if each.asset == number)]
+    return found
+
+
+def _summary(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> PayerActivity:
+    paid, held = [], []
+    since, payee = hold.position, hold.payee
+    for position, to, minor, status, *_ in rows:
+        if position <= since:
+            continue
+        if status == Status.SETTLED:
+            paid.append((to, minor))
+        else:
+            held.append(minor)
+    counted = paid[:SETTLED_MAX]
+    to_payee = [minor for to, minor in counted if to == payee]
+    return PayerActivity(
+        asset=asset,
+        payments=len(counted),
+        total_minor=sum(minor for _, minor in counted),
+        to_this_payee=len(to_payee),
+        to_this_payee_minor=sum(to_payee),
+        is_partial=len(paid) > SETTLED_MAX,
+        held=len(held),
+        held_minor=sum(held),
+    )

@@ -1,0 +1,56 @@
+"""Payments by what people call them: the id on the ledger, the text that it was made from, or the reference that the payer's bank keeps."""
+
+import re
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.queries.name_lookup import account_number, participant_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.store import payment_references
+from tallystick.services.books.tables import id_end
+from tallystick.services.books.visibility import SEEN, Shown, Viewer
+
+SAME_ID_MAX: Final = 1_000
+"""Payments looked at for one id: every account may use it, and anybody may repeat it."""
+
+_MEANT_AS_ID: Final = re.compile(r"\s*(0x)?[0-9a-fA-F]+(-[0-9a-fA-F]+){0,4}\s*")
+"""Hex digits or a UETR, perhaps with one too few."""
+
+
+def positions_of(look: Look, viewer: Viewer, wanted: Wanted) -> set[int]:
+    """Where payments of the wanted id or reference stand. A reference finds nothing for those who may not read it.
+
+    `Refused(BAD_FIELD)` for what looks like an id and is none.
+    """
+    found = _by_reference(look, viewer, wanted.id) if isinstance(wanted.id, str) else set()
+    try:
+        id_ = wanted.id_bytes or b""
+    except Refused:
+        if not found and _MEANT_AS_ID.fullmatch(str(wanted.id)):
+            raise
+        return found
+    return found | _by_id(look, id_)
+
+
+def _by_id(look: Look, id_: bytes, payer: int | None = None) -> set[int]:
+    """The newest `SAME_ID_MAX`, whoever used it, or those of one payer."""
+    payments = look.tables.payments.c
+    statement = select(payments.position).where(payments.id_end == id_end(id_), payments.id == id_)
+    if payer is not None:
+        statement = statement.where(payments.payer == payer)
+    rows = look.connection.execute(statement.order_by(payments.position.desc()).limit(SAME_ID_MAX))
+    return {position for (position,) in rows}
+
+
+def _by_reference(look: Look, viewer: Viewer, text: str) -> set[int]:
+    found: set[int] = set()
+    if look.vault is None:
+        return found
+    for account, id_ in payment_references.named(look.connection, look.vault, text):
+        side = viewer.side(account, participant_of(look, account), None, None)
+        if Shown.REFERENCE in SEEN[side]:
+            found |= _by_id(look, id_, account_number(look, account))
+    return found

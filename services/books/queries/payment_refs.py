@@ -1,0 +1,73 @@
+"""What a payment names, as its viewer reads it: the request that it pays, or the payment that it gives back.
+
+Anybody may write anybody's payment into his own, so a refund is one only if it goes the same way back: from the payee to the payer.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeAlias
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.payment_refs import REFUND, refund_name, refunded
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.read_snapshot import Look
+
+AnyRow: TypeAlias = Any
+REFUNDS_SHOWN_MAX = 100
+"""Of one payment; each part that is given back is one."""
+
+
+def refunds_in(look: Look, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
+    """Position of each refund among these rows → the place of the payment that it gives back."""
+    named = {row.position: _named(row.request) for row in rows if row.request is not None}
+    wanted = {place.position for place in named.values() if place is not None}
+    if not wanted:
+        return {}
+    payments = look.tables.payments.c
+    found = look.connection.execute(
+        select(payments.position, payments.payer, payments.payee).where(
+            payments.position.in_(sorted(wanted)), payments.status == int(Status.SETTLED)
+        )
+    )
+    ways_back = {position: (payee, payer) for position, payer, payee in found}
+    return {
+        row.position: place
+        for row in rows
+        if (place := named.get(row.position)) is not None
+        and ways_back.get(place.position) == (row.payer, row.payee)
+    }
+
+
+def refunds_of(look: Look, place: Place) -> tuple[Place, ...]:
+    """Where the settled refunds of the payment at this place stand, the oldest first."""
+    payments = look.tables.payments.c
+    paid = look.connection.execute(
+        select(payments.payer, payments.payee).where(payments.position == place.position)
+    ).one_or_none()
+    if paid is None:
+        return ()
+    first, last = (refund_name(place.height, place.index, end * 12) for end in (b"\x00", b"\xff"))
+    found = look.connection.execute(
+        select(payments.position)
+        .where(
+            payments.request.between(first, last),
+            payments.payer == paid.payee,
+            payments.payee == paid.payer,
+            payments.status == int(Status.SETTLED),
+        )
+        .order_by(payments.position)
+        .limit(REFUNDS_SHOWN_MAX)
+    )
+    return tuple(place_at(position) for (position,) in found)
+
+
+def request_in(row: AnyRow) -> bytes | None:
+    """The commitment that the payment names, None if it names none."""
+    named: bytes | None = row.request
+    return None if named is None or named.startswith(REFUND) else named
+
+
+def _named(request: bytes) -> Place | None:
+    place = refunded(request)
+    return None if place is None else Place(*place)

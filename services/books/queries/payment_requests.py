@@ -1,0 +1,69 @@
+"""Finds the payments for one payment request, as its payee may see them.
+
+The payee normally sees settled payments only. For a request whose commitment the caller knows, it
+also sees that a payment is being processed, so that it does not cancel the order. It learns the
+amount and the deadline, but neither the payer nor the reason, and nothing about a denied payment.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from sqlalchemy import and_, select
+
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.index_ranges import PAYEE, side_range
+from tallystick.services.books.queries.name_lookup import assets, own_account
+from tallystick.services.books.queries.row_mapping import lines_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Asset, Line, Page
+from tallystick.services.books.visibility import Viewer
+
+PROCESSING_MAX: Final = 200
+"""Held payments in one response, latest deadline first; a request normally has at most one."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessingPayment:
+    """A payment for the request that is ordered but not final."""
+
+    asset: Asset
+    amount_minor: int
+    until_ms: int
+
+
+def request_payments(
+    look: Look, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+) -> tuple[Page[Line], tuple[ProcessingPayment, ...]]:
+    """Return one page of the request's settled payments, oldest first, and its held payments.
+
+    Raises:
+        Refused: FOREIGN_ACCOUNT if the viewer may not read the account.
+    """
+    payee = own_account(look, viewer, account)
+    payments = look.tables.payments.c
+    within = [payments.request == commitment, payments.payee == payee]
+    if after is not None:
+        within.append(payments.position > after.position)
+    query = side_range(look, PAYEE, within, ()).found
+    rows = look.connection.execute(query.order_by(payments.position).limit(LIMIT_MAX + 1)).all()
+    shown = rows[:LIMIT_MAX]
+    following = place_at(shown[-1].position) if len(rows) > LIMIT_MAX else None
+    page = Page(lines_of(look, viewer, shown), look.as_of, following)
+    return page, _processing(look, payee, commitment)
+
+
+def _processing(look: Look, payee: int, commitment: bytes) -> tuple[ProcessingPayment, ...]:
+    payments, waits = look.tables.payments.c, look.tables.waits.c
+    same_payment = and_(waits.payer == payments.payer, waits.position == payments.position)
+    rows = look.connection.execute(
+        select(waits.asset, waits.amount_minor, waits.until_ms)
+        .join_from(look.tables.payments, look.tables.waits, same_payment)
+        .where(payments.request == commitment, payments.payee == payee, waits.ended.is_(None))
+        .order_by(waits.until_ms.desc(), waits.position)
+        .limit(PROCESSING_MAX)
+    ).all()
+    codes = assets(look, {row.asset for row in rows})
+    return tuple(
+        ProcessingPayment(codes[row.asset], row.amount_minor, row.until_ms) for row in rows
+    )

@@ -1,0 +1,184 @@
+"""Payments of the whole ledger, as far as the viewer may know of them: a search over all, one by its place or its id, and the entries of
+all accounts that are his, which streams and webhooks follow.
+"""
+
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Select, or_, select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries.account_history import own_entries, ranges_of
+from tallystick.services.books.queries.active_limits import asset_codes
+from tallystick.services.books.queries.filter_sql import fitting, known_to
+from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.queries.index_ranges import (
+    PAYEE,
+    PAYER,
+    entry_ranges,
+    issued,
+    of_bank,
+    payment_range,
+    reasons_given,
+    settled,
+    side_range,
+    unsettled,
+)
+from tallystick.services.books.queries.index_scan import FoundRows, Range, search, span_of
+from tallystick.services.books.queries.late_opened_accounts import last_late_opening
+from tallystick.services.books.queries.name_lookup import account_number, asset_number, own_account
+from tallystick.services.books.queries.page_cache import (
+    PAYMENTS,
+    Since,
+    is_quiet,
+    page_of,
+    was_paid_in_vain,
+)
+from tallystick.services.books.queries.row_mapping import lines_of, payments_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.tables import id_end
+from tallystick.services.books.view_models import KnownPayment, Line, Page
+from tallystick.services.books.visibility import Viewer
+
+TOUCHED_MAX: Final = 2_000
+"""Payments of which `touched` names the accounts."""
+_NOT_ITS_OWN: Final = (
+    RejectReason.UNKNOWN_ACCOUNT,
+    RejectReason.WRONG_KEYS,
+    RejectReason.ID_TAKEN,
+)
+"""Outcomes that are about some bytes and leave the id to another payment."""
+
+
+def payments(look: Look, viewer: Viewer, wanted: Wanted) -> Page[KnownPayment]:
+    """One page of all that the viewer may know of, in ledger order or against it."""
+
+    def find(part: Wanted) -> FoundRows:
+        if viewer.is_customer:
+            numbers = (account_number(look, account) for account in sorted(viewer.accounts))
+            ranges = ranges_of(look, viewer, tuple(numbers), part)
+        else:
+            ranges = [] if viewer.sees_nothing else _ranges(look, viewer, part)
+        return search(look, ranges, span_of(look, viewer, part), part)
+
+    def holds(kept: Since) -> bool | None:
+        if not viewer.everything and kept.height < last_late_opening(look):
+            return False
+        if not isinstance(wanted.other, bytes):
+            return None
+        other = account_number(look, wanted.other)
+        quiet = is_quiet(look, (other,), kept.height)
+        return True if quiet and not was_paid_in_vain(look, other, kept.height) else None
+
+    return page_of(look, viewer, PAYMENTS, (), wanted, find, holds)
+
+
+def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
+    """One page of what happened in all accounts that are the viewer's. A payment between two of them has a line for each, and no page
+    ends between these. Of the filters, those on the payment itself count."""
+    if viewer.is_customer:
+        return own_entries(look, viewer, wanted)
+    conditions = None if viewer.sees_nothing else fitting(look, viewer, wanted)
+    ranges = []
+    if conditions is not None:
+        rows, bank = look.tables.payments.c, viewer.bank or 0
+        if wanted.asset is not None:
+            conditions.append(rows.asset == asset_number(look, wanted.asset))
+        everybody = viewer.everything
+        payers = [] if everybody else [of_bank(look, rows.payer, bank)]
+        payees = [settled(look)] if everybody else [settled(look), of_bank(look, rows.payee, bank)]
+        ranges = [
+            side_range(look, PAYER, (), conditions + payers),
+            side_range(look, PAYEE, (), conditions + payees),
+        ]
+    found = search(look, ranges, span_of(look, viewer, wanted), wanted)
+    return Page(lines_of(look, viewer, found.rows), look.as_of, found.next, found.searched_to)
+
+
+def touched(look: Look, after: Place) -> frozenset[bytes] | None:
+    """The accounts in which anything happened behind a place: whom a new block concerns. None: more than `TOUCHED_MAX` payments."""
+    rows, accounts = look.tables.payments.c, look.tables.accounts.c
+    behind = look.connection.execute(
+        select(rows.payer, rows.payee, rows.status)
+        .where(rows.position > after.position)
+        .limit(TOUCHED_MAX + 1)
+    ).all()
+    if len(behind) > TOUCHED_MAX:
+        return None
+    numbers = {row.payer for row in behind}
+    numbers |= {row.payee for row in behind if row.status == Status.SETTLED} - {None}
+    found = look.connection.execute(
+        select(accounts.account).where(accounts.number.in_(sorted(numbers)))
+    )
+    return frozenset(account for (account,) in found)
+
+
+def payment(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
+    """The payment at a place, or the one that an account made under an id (of several, the newest).
+
+    `Refused(NOT_FOUND)` as well for one that the viewer may not know of. By id, a stranger hears FOREIGN_ACCOUNT, whether the id was
+    used or not, since ids may be guessed.
+    """
+    row = look.connection.execute(_one(look, which)).first()
+    seen = () if row is None else payments_of(look, viewer, (row,))
+    if seen:
+        return seen[0]
+    if not isinstance(which, Place):
+        own_account(look, viewer, which[0])
+    raise Refused(RejectReason.NOT_FOUND, "There is no such payment on the certified ledger.")
+
+
+def _one(look: Look, which: Place | tuple[bytes, bytes]) -> Select[Any]:
+    rows, columns = payment_range(look, (), ()).found, look.tables.payments.c
+    if isinstance(which, Place):
+        return rows.where(columns.position == which.position)
+    account, id_ = which
+    not_its_own = columns.reason.in_([reason.number for reason in _NOT_ITS_OWN])
+    return (
+        rows.where(
+            columns.id_end == id_end(id_),
+            columns.id == id_,
+            columns.payer == account_number(look, account),
+        )
+        .order_by(not_its_own, columns.position.desc())
+        .limit(1)
+    )
+
+
+def _issues_of(look: Look, wanted: Wanted) -> list[tuple[ColumnElement[bool], ...]]:
+    """What the index of issues knows of the wanted ones, asset by asset."""
+    codes = asset_codes(look) if wanted.asset is None else (wanted.asset,)
+    rows = look.tables.payments.c
+    return [(rows.asset == asset_number(look, code), issued(look)) for code in codes]
+
+
+def _ranges(look: Look, viewer: Viewer, wanted: Wanted) -> list[Range]:
+    """Where a bank or a supervisor finds what he wants."""
+    conditions = fitting(look, viewer, wanted)
+    if conditions is None:
+        return []
+    rows, other = look.tables.payments.c, wanted.other
+    conditions += known_to(look, viewer)
+    of_asset: list[ColumnElement[bool]] = []
+    if wanted.asset is not None:
+        of_asset.append(rows.asset == asset_number(look, wanted.asset))
+    if isinstance(other, bytes):
+        number, failed = account_number(look, other), unsettled(look)
+        found = [payment_range(look, (rows.payee == number, failed), conditions + of_asset)]
+        if wanted.is_unsettled:
+            paid = payment_range(look, (rows.payer == number, failed), conditions + of_asset)
+            return [*found, paid]
+        return [*found, *entry_ranges(look, number, wanted.asset, conditions)]
+    conditions += of_asset
+    if other is not None:
+        conditions.append(or_(of_bank(look, rows.payer, other), of_bank(look, rows.payee, other)))
+    if not wanted.is_unsettled:
+        within = _issues_of(look, wanted) if wanted.issues else [()]
+        return [payment_range(look, each, conditions) for each in within]
+    reasons = reasons_given(look) if wanted.reason is None else [wanted.reason.number]
+    return [
+        payment_range(look, (rows.reason == reason, unsettled(look)), conditions)
+        for reason in reasons
+    ]

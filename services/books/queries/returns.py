@@ -1,0 +1,68 @@
+"""Finds how much of an incoming payment the payee's bank has returned with a pacs.004.
+
+The bank pays a return from its own account, which the payee's token may not read. The payee learns
+only the amounts, which it needs to avoid refunding the payment a second time.
+"""
+
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import INTERIM, Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.tables import id_end
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.visibility import Viewer
+from tallystick.wallet.core.marker_transactions import return_id_of
+
+_LEAVE_THE_ID: Final = (
+    RejectReason.UNKNOWN_ACCOUNT,
+    RejectReason.WRONG_KEYS,
+    RejectReason.ID_TAKEN,
+)
+
+
+def returned(look: Look, viewer: Viewer, account: bytes, place: Place) -> tuple[int, int, AsOf]:
+    """Return the settled and the pending amount of a payment's returns, in minor units.
+
+    Raises:
+        Refused: FOREIGN_ACCOUNT if the viewer may not read the account; NOT_FOUND if the account
+            received no payment at this position.
+    """
+    payee = own_account(look, viewer, account)
+    payments, accounts = look.tables.payments.c, look.tables.accounts
+    paid = look.connection.execute(
+        select(payments.id, payments.payer, payments.asset, accounts.c.participant)
+        .join_from(look.tables.payments, accounts, accounts.c.number == payments.payee)
+        .where(
+            payments.position == place.position,
+            payments.payee == payee,
+            payments.status == int(Status.SETTLED),
+        )
+    ).one_or_none()
+    if paid is None:
+        raise Refused(RejectReason.NOT_FOUND, f"The account received no payment at {place}.")
+    id_ = return_id_of(paid.id)
+    if id_ is None:
+        return 0, 0, look.as_of
+    rows = look.connection.execute(
+        select(payments.payer, payments.status, payments.amount_minor)
+        .join_from(look.tables.payments, accounts, accounts.c.number == payments.payer)
+        .where(
+            payments.id_end == id_end(id_),
+            payments.id == id_,
+            accounts.c.participant == paid.participant,
+            payments.payee == paid.payer,
+            payments.asset == paid.asset,
+            payments.reason.not_in([reason.number for reason in _LEAVE_THE_ID]),
+        )
+        .order_by(payments.position)
+    ).all()
+    settled_minor = sum(row.amount_minor for row in rows if row.status == Status.SETTLED)
+    newest = {row.payer: row for row in rows}
+    pending_minor = sum(row.amount_minor for row in newest.values() if row.status in INTERIM)
+    return settled_minor, pending_minor, look.as_of

@@ -1,0 +1,152 @@
+"""Rows of the tables as the values that clients get, without what the viewer may not see."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+from tallystick.network.proofs.receipts import Finding, Status
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.services.books.cursor import place_at
+from tallystick.services.books.queries.hold_outcomes import waited_in
+from tallystick.services.books.queries.name_lookup import assets, parties
+from tallystick.services.books.queries.payee_names import named
+from tallystick.services.books.queries.payment_refs import refunds_in, request_in
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.store import payment_references
+from tallystick.services.books.unknown_entries import UnknownStatus, known_findings, status_of
+from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party
+from tallystick.services.books.visibility import RULED, SEEN, Shown, Viewer
+
+LINE_PARTIES: Final = ("account", "payer", "payee", "other")
+PAYMENT_PARTIES: Final = ("payer", "payee")
+"""Columns that hold accounts."""
+
+AnyRow: TypeAlias = Any
+"""A row as `index_scan` finds it, or as it was kept (`page_cache`): both have the same fields."""
+
+
+@dataclass(frozen=True, slots=True)
+class Names:
+    """Who and what stands behind the numbers of some rows."""
+
+    people: Mapping[int, Party]
+    codes: Mapping[int, Asset]
+
+
+def names_of(look: Look, rows: Sequence[AnyRow], columns: Sequence[str]) -> Names:
+    """Look up the accounts in these columns, and the assets."""
+    numbers = {getattr(row, column) for row in rows for column in columns}
+    return Names(parties(look, numbers), assets(look, {row.asset for row in rows}))
+
+
+def lines_of(
+    look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
+) -> tuple[Line, ...]:
+    """Entries of accounts that the viewer may ask for. `found`: their names, if they were looked up before."""
+    found = found or names_of(look, rows, LINE_PARTIES)
+    people, codes = named(look, viewer, found.people), found.codes
+    names = _references(look, viewer, rows, people)
+    refunds, waited = refunds_in(look, rows), waited_in(look, rows)
+    lines = []
+    for row in rows:
+        shown = _shown(viewer, people[row.payer], people.get(row.payee))
+        if not _is_seen(row, shown):
+            continue
+        status = status_of(row.kind, row.status, row.cause)
+        if status is UnknownStatus.UNKNOWN and None in (row.asset, row.balance_minor):
+            continue
+        lines.append(
+            Line(
+                place=place_at(row.position),
+                time_ms=row.time_ms,
+                account=people[row.account].account,
+                other=people.get(row.other),
+                asset=codes[row.asset],
+                moved_minor=0 if status is UnknownStatus.UNKNOWN else row.moved_minor,
+                balance_minor=row.balance_minor,
+                asked_minor=row.amount_minor or 0,
+                status=status,
+                reason=_reason(row, shown),
+                cause=row.cause,
+                id=row.id,
+                reference=names.get((people[row.payer].account, row.id)),
+                findings=_findings(row, shown),
+                request=request_in(row),
+                refunds=refunds.get(row.position),
+                waited=waited.get(row.position),
+            )
+        )
+    return tuple(lines)
+
+
+def payments_of(
+    look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
+) -> tuple[KnownPayment, ...]:
+    """Each payment once, and only those that the viewer may know of. `found`: see `lines_of`."""
+    found = found or names_of(look, rows, PAYMENT_PARTIES)
+    people, codes = named(look, viewer, found.people), found.codes
+    names = _references(look, viewer, rows, people)
+    refunds, waited = refunds_in(look, rows), waited_in(look, rows)
+    payments: dict[int, KnownPayment] = {}
+    for row in rows:
+        payer, payee = people[row.payer], people.get(row.payee)
+        shown = _shown(viewer, payer, payee)
+        if not _is_seen(row, shown):
+            continue
+        payments[row.position] = KnownPayment(
+            place=place_at(row.position),
+            time_ms=row.time_ms,
+            kind=row.kind,
+            payer=payer,
+            payee=payee,
+            asset=codes.get(row.asset),
+            asked_minor=row.amount_minor,
+            status=status_of(row.kind, row.status, row.cause),
+            reason=_reason(row, shown),
+            cause=row.cause,
+            id=row.id,
+            reference=names.get((payer.account, row.id)),
+            findings=_findings(row, shown),
+            request=request_in(row),
+            refunds=refunds.get(row.position),
+            waited=waited.get(row.position),
+        )
+    return tuple(payments.values())
+
+
+def _references(
+    look: Look, viewer: Viewer, rows: Sequence[AnyRow], people: Mapping[int, Party]
+) -> Mapping[payment_references.Named, str]:
+    """What the payers' banks call these payments, as far as the viewer may read it."""
+    if look.vault is None:
+        return {}
+    wanted = {
+        (people[row.payer].account, row.id)
+        for row in rows
+        if Shown.REFERENCE in _shown(viewer, people[row.payer], people.get(row.payee))
+    }
+    return payment_references.of(look.connection, look.vault, wanted) if wanted else {}
+
+
+def _shown(viewer: Viewer, payer: Party, payee: Party | None) -> frozenset[Shown]:
+    if payee is None:
+        return SEEN[viewer.side(payer.account, payer.participant, None, None)]
+    side = viewer.side(payer.account, payer.participant, payee.account, payee.participant)
+    return SEEN[side]
+
+
+def _is_seen(row: AnyRow, shown: frozenset[Shown]) -> bool:
+    if row.status == Status.HELD:
+        return Shown.WAITS in shown
+    return (Shown.SETTLED if row.status == Status.SETTLED else Shown.UNSETTLED) in shown
+
+
+def _reason(row: AnyRow, shown: frozenset[Shown]) -> RejectReason | None:
+    reason = BY_NUMBER.get(row.reason)
+    return None if reason in RULED and Shown.RULED not in shown else reason
+
+
+def _findings(row: AnyRow, shown: frozenset[Shown]) -> tuple[Finding, ...]:
+    if row.findings is None or Shown.FINDINGS not in shown:
+        return ()
+    return known_findings(row.findings)

@@ -1,0 +1,140 @@
+"""An account's sums in one asset at any place of the ledger, and its lowest balance between two places. Both cost the same for a day and a year.
+
+Every entry holds running sums (how many entries there were, how much ever left the account), so a year's totals are the difference of two
+rows. For the lowest balance, the table `stretches` holds the lowest of every so many entries.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import ColumnElement, Select, func, select
+
+from tallystick.services.books.queries.index_scan import Span
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.read_snapshot import Look
+
+FEW: Final = 1_024
+"""Up to so many entries are read one by one; of more, the lowest of each stretch."""
+
+
+class Standing(NamedTuple):
+    """An account's running sums in one asset."""
+
+    number: int
+    """Entries so far."""
+    balance_minor: int
+    out_minor: int
+    position: int | None
+    """Position of the last entry, None if there is no entry."""
+
+    def sent_since(self, earlier: "Standing") -> int:
+        """Return how much left the account after `earlier`, in minor units."""
+        return self.out_minor - earlier.out_minor
+
+
+class Low(NamedTuple):
+    """A balance, with position and time of the entry that it followed."""
+
+    balance_minor: int
+    position: int
+    time_ms: int
+
+
+def standing(look: Look, account: int, asset: int, position: int) -> Standing:
+    """Return the account's running sums after the last entry at or before `position`."""
+    entries = look.tables.entries.c
+    last = look.connection.execute(
+        select(
+            entries.number,
+            entries.balance_minor,
+            entries.out_minor,
+            entries.out_turns,
+            entries.position,
+        )
+        .where(entries.account == account, entries.asset == asset, entries.position <= position)
+        .order_by(entries.position.desc(), entries.side.desc())
+        .limit(1)
+    ).one_or_none()
+    if last is None:
+        return Standing(0, 0, 0, None)
+    out_minor = last.out_minor + (last.out_turns << 63)
+    return Standing(last.number, last.balance_minor, out_minor, last.position)
+
+
+def lowest(look: Look, account: int, asset: int, span: Span) -> Low | None:
+    """Return the lowest balance after any entry of the span, the earliest if it was reached twice; None without an entry."""
+    return min(_ends(look, account, asset, span), default=None)
+
+
+def lows(look: Look, account: int, asset: int, span: Span) -> list[Low]:
+    """Return balances of the span in ledger order, the lowest among them: every one if there are at most `FEW`, else the lowest of each stretch."""
+    few = _entries(look, account, asset, span).order_by(*_order(look)).limit(FEW + 1)
+    rows = look.connection.execute(few).all()
+    if len(rows) <= FEW:
+        return [Low(*row) for row in rows]
+    inner = look.connection.execute(_stretches(look, account, asset, span)).all()
+    found = {*_ends(look, account, asset, span), *(Low(*row) for row in inner)}
+    # The first stretch may have had its lowest before the span began.
+    return sorted((low for low in found if low.position >= span.low), key=lambda low: low.position)
+
+
+def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
+    """Yield up to three lowest balances: of the entries before the first whole stretch of the span, of all whole stretches, and of the entries after them."""
+    stretches = look.tables.stretches.c
+    ends = look.connection.execute(
+        select(func.min(stretches.position), func.max(stretches.position)).where(
+            stretches.account == account,
+            stretches.asset == asset,
+            stretches.position.between(span.low, span.high),
+        )
+    ).one()
+    first, last = ends
+    parts = [_entries(look, account, asset, span)]
+    if first is not None:
+        # The first stretch that ends in the span may begin before it, and the last one is not full yet.
+        parts = [
+            _entries(look, account, asset, Span(span.low, first)),
+            _stretches(look, account, asset, Span(first + 1, last)),
+            _entries(look, account, asset, Span(last + 1, span.high)),
+        ]
+    for part in parts:
+        its = part.order_by(None).order_by(part.selected_columns[0], part.selected_columns[1])
+        row = look.connection.execute(its.limit(1)).one_or_none()
+        if row is not None:
+            yield Low(*row)
+
+
+def _entries(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
+    """Select balance, position and time of each entry of the span."""
+    entries = look.tables.entries.c
+    time_ms = _time_of(look, entries.position)
+    return select(entries.balance_minor, entries.position, time_ms).where(
+        entries.account == account,
+        entries.asset == asset,
+        entries.position.between(span.low, span.high),
+    )
+
+
+def _order(look: Look) -> tuple[ColumnElement[int], ...]:
+    entries = look.tables.entries.c
+    return entries.position, entries.side
+
+
+def _stretches(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
+    """Select the same for the lowest entry of each stretch that ends in the span."""
+    stretches = look.tables.stretches.c
+    time_ms = _time_of(look, stretches.lowest_at)
+    return (
+        select(stretches.lowest_minor, stretches.lowest_at, time_ms)
+        .where(
+            stretches.account == account,
+            stretches.asset == asset,
+            stretches.position.between(span.low, span.high),
+        )
+        .order_by(stretches.position)
+    )
+
+
+def _time_of(look: Look, position: ColumnElement[int]) -> ColumnElement[int]:
+    blocks = look.tables.blocks.c
+    return select(blocks.time_ms).where(blocks.height == height_in(position)).scalar_subquery()

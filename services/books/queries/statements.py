@@ -1,0 +1,118 @@
+"""An account over a stretch of time: a statement's totals (opening + in - out = closing), and the balance as a line. The entries
+themselves come page by page from `accounts.history`.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import first_of, last_of, place_at
+from tallystick.services.books.queries.account_history import height_of
+from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.index_scan import Span
+from tallystick.services.books.queries.name_lookup import asset_number, assets, own_account
+from tallystick.services.books.queries.periods import between
+from tallystick.services.books.queries.running_totals import Low, lowest, lows, standing
+from tallystick.services.books.queries.totals_cache import TOTALS, sums_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Asset, Point, Totals
+from tallystick.services.books.visibility import Viewer
+
+POINTS_MAX: Final = 1_000
+"""Of one line: more than a screen is wide."""
+
+
+def statement(
+    look: Look,
+    viewer: Viewer,
+    account: bytes,
+    first_height: int,
+    last_height: int,
+    asset: str | None = None,
+) -> tuple[Totals, ...]:
+    """The totals of blocks `first_height` … `last_height`, by asset code; of one asset or of all that the account ever held.
+
+    `last_height` = `first_height` - 1 is a period without a block. `Refused(BAD_REQUEST)` for one that ends before that.
+    """
+    number = own_account(look, viewer, account)
+    if not 1 <= first_height <= last_height + 1:
+        raise Refused(RejectReason.BAD_REQUEST, "A statement goes from a block to a later one.")
+    height_of(look, last_height)
+    chosen = None if asset is None else asset_number(look, asset)
+
+    def compute() -> tuple[Totals, ...]:
+        held = assets(look, [each for each in assets_held(look, number) if chosen in (None, each)])
+        span = Span(first_of(first_height), last_of(last_height))
+        found = [_totals(look, number, *each, span) for each in held.items()]
+        return tuple(sorted(found, key=lambda totals: totals.asset.code))
+
+    about = "totals", first_height, asset
+    return sums_of(look, (account, number), about, last_height, TOTALS, compute)
+
+
+def _totals(look: Look, account: int, number: int, asset: Asset, span: Span) -> Totals:
+    before = standing(look, account, number, span.low - 1)
+    after = standing(look, account, number, span.high)
+    out_minor = after.sent_since(before)
+    low = lowest(look, account, number, span)
+    fell = low is not None and low.balance_minor < before.balance_minor
+    return Totals(
+        asset=asset,
+        opening_minor=before.balance_minor,
+        in_minor=after.balance_minor - before.balance_minor + out_minor,
+        out_minor=out_minor,
+        closing_minor=after.balance_minor,
+        payments=after.number - before.number,
+        lowest_minor=low.balance_minor if low and fell else before.balance_minor,
+        lowest_at=place_at(low.position) if low and fell else None,
+    )
+
+
+def curve(
+    look: Look,
+    viewer: Viewer,
+    account: bytes,
+    asset: str,
+    from_ms: int,
+    to_ms: int,
+    points: int = 200,
+) -> tuple[Point, ...]:
+    """The balance from one time up to another, as a line of steps: the opening balance, then at most `points` changes, and the closing
+    balance at the end or now. Of more changes than that, each step shows its lowest."""
+    number = own_account(look, viewer, account)
+    if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            f"A line has 1 to {POINTS_MAX} points, from a time to a later one.",
+        )
+    code, period = asset_number(look, asset), between(look, from_ms, to_ms)
+    span = Span(first_of(period.first_height), last_of(period.last_height))
+    opening = standing(look, number, code, span.low - 1).balance_minor
+    closing = standing(look, number, code, span.high).balance_minor
+    end_ms = max(from_ms, min(to_ms, look.as_of.time_ms))
+    balances = lows(look, number, code, span)
+    changes = [
+        low
+        for low, balance in zip(
+            balances, (opening, *(each.balance_minor for each in balances)), strict=False
+        )
+        if low.balance_minor != balance
+    ]
+    steps = _steps(changes, from_ms, end_ms, points)
+    return (
+        Point(from_ms, opening),
+        *(Point(low.time_ms, low.balance_minor) for low in steps),
+        Point(end_ms, closing),
+    )
+
+
+def _steps(changes: Sequence[Low], from_ms: int, end_ms: int, points: int) -> Iterator[Low]:
+    """All of a few, or the lowest in each of `points` equal parts of the time."""
+    if len(changes) <= points:
+        yield from changes
+        return
+    whole_ms = end_ms - from_ms + 1
+    for _, part in groupby(changes, key=lambda low: (low.time_ms - from_ms) * points // whole_ms):
+        yield min(part, key=lambda low: low.balance_minor)

@@ -1,0 +1,62 @@
+"""An account's turnover: the payments that settled in a period.
+
+A hold reduces the balance at once, and a denial, cancellation or expiry restores it. `Totals` counts
+both movements, because it explains the balance. Turnover counts neither, and counts a released
+payment in the period of its release.
+"""
+
+from dataclasses import dataclass
+
+from sqlalchemy import or_, select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.cursor import first_of, last_of
+from tallystick.services.books.queries.name_lookup import asset_number
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Totals
+
+
+@dataclass(frozen=True, slots=True)
+class Turnover:
+    """One asset in one period: opening + received - paid - `newly_reserved_minor` = closing."""
+
+    received_minor: int = 0
+    paid_minor: int = 0
+    reserved_before_minor: int = 0
+    """Funds reserved for held payments at the start of the period."""
+    reserved_after_minor: int = 0
+
+    @property
+    def newly_reserved_minor(self) -> int:
+        """Negative if less is reserved at the end than at the start."""
+        return self.reserved_after_minor - self.reserved_before_minor
+
+
+def turnover(
+    look: Look, account: int, totals: Totals, first_height: int, last_height: int
+) -> Turnover:
+    """Return the turnover of an account, given its totals for the same blocks."""
+    waits, payments = look.tables.waits.c, look.tables.payments.c
+    low, high = first_of(first_height), last_of(last_height)
+    status = select(payments.status).where(payments.position == waits.ended).scalar_subquery()
+    holds = look.connection.execute(
+        select(waits.amount_minor, waits.position, waits.ended, status).where(
+            waits.payer == account,
+            waits.position <= high,
+            waits.asset == asset_number(look, totals.asset.code),
+            or_(waits.ended.is_(None), waits.ended >= low),
+        )
+    )
+    received, paid, before, after = totals.in_minor, totals.out_minor, 0, 0
+    for minor, began, ended, outcome in holds:
+        if began < low:
+            before += minor
+        else:
+            paid -= minor
+        if ended is None or ended > high:
+            after += minor
+        elif outcome == Status.SETTLED:
+            paid += minor
+        else:
+            received -= minor
+    return Turnover(received, paid, before, after)

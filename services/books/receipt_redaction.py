@@ -1,0 +1,69 @@
+"""Decides which receipts a caller gets from the books service, and redacts them.
+
+Findings are removed from version 2 receipts, which verify without them. A version 1 receipt has
+its findings in the signed outcome, so it is returned whole or withheld.
+"""
+
+from typing import Final
+
+from tallystick.network.proofs.receipts import Receipt, for_customer, without_findings
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.services.books.block_store.receipts import receipt_at
+from tallystick.services.books.queries.name_lookup import participant_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import KnownPayment
+from tallystick.services.books.visibility import RULED, SEEN, Shown, Side, Viewer
+
+_ATTEST: Final = NUMBER_OF[Attest]
+_WITHHELD: Final = "This token cannot read this receipt. Ask your bank for it."
+_LEVEL_1: Final = (
+    "This receipt is from protocol level 1 and contains AML findings that cannot be removed, so a"
+    " token that is bound to accounts cannot read it. Ask your bank for it."
+)
+
+
+def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
+    """Return whether the viewer gets the payment's receipt, whatever it contains."""
+    payer, payee = payment.payer, payment.payee
+    paid = (None, None) if payee is None else (payee.account, payee.participant)
+    return Shown.RECEIPT in _seen(
+        viewer.side(payer.account, payer.participant, *paid), payment.kind
+    )
+
+
+def receipt_for(look: Look, viewer: Viewer, payment: KnownPayment) -> Receipt:
+    """Return the receipt of a payment that the viewer may see, redacted for them.
+
+    Raises:
+        Refused: FORBIDDEN if the receipt is withheld.
+    """
+    receipt = receipt_at(look.connection, payment.place)
+    shown = redacted(look, viewer, receipt)
+    if shown is None:
+        raise Refused(RejectReason.FORBIDDEN, _LEVEL_1 if receipt.outcome.findings else _WITHHELD)
+    return shown
+
+
+def redacted(look: Look, viewer: Viewer, receipt: Receipt) -> Receipt | None:
+    """Return the receipt of a payment that the viewer may see, or None if it is withheld."""
+    if viewer.everything:
+        return receipt
+    payer = receipt.outcome.account
+    side = viewer.side(payer, participant_of(look, payer), None, None)
+    if side is Side.NOBODY:  # they may see the payment, so they are on the payee's side
+        side = Side.PAYEE if viewer.is_customer else Side.PAYEE_BANK
+    seen = _seen(side, receipt.outcome.kind)
+    if Shown.RECEIPT in seen:
+        return receipt if Shown.FINDINGS in seen else without_findings(receipt)
+    if Shown.REDACTED_RECEIPT in seen and BY_NUMBER.get(receipt.outcome.reason) not in RULED:
+        return for_customer(receipt)
+    return None
+
+
+def _seen(side: Side, kind: int) -> frozenset[Shown]:
+    """An attestation, such as a fraud score, is about any bank's payment. The bank that hosts the
+    service's account therefore does not get its receipt."""
+    return frozenset() if kind == _ATTEST and side is Side.PAYER_BANK else SEEN[side]

@@ -1,0 +1,97 @@
+"""Rows as a workbook of Excel (xlsx), row after row into a file: however long it is, it takes little memory.
+
+Text is written as text, so nothing in it is a formula, a date or a number; amounts are numbers with all their decimals. Not here: which rows.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from zoneinfo import ZoneInfo
+
+from tallystick.network.wire.money import format_amount
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Moment, Row
+
+if TYPE_CHECKING:
+    from xlsxwriter import Format, Worksheet
+
+ROWS_MAX: Final = 1_048_576
+"""Of a sheet, its head included. More rows go on in the next sheet."""
+DIGITS_MAX: Final = 15
+"""Digits of a number that a spreadsheet keeps. A longer amount is written as text: no digit of it may change."""
+
+
+class Workbook:
+    """One table. Used in a thread: it writes to a disk."""
+
+    def __init__(self, file: Path, name: str, columns: Sequence[Column], zone: ZoneInfo) -> None:
+        from xlsxwriter import Workbook as File
+
+        options = {
+            "constant_memory": True,
+            "tmpdir": str(file.parent),
+            "strings_to_formulas": False,
+            "strings_to_numbers": False,
+            "strings_to_urls": False,
+        }
+        self._file = File(str(file), options)
+        self._name, self._columns, self._zone = name, columns, zone
+        self._head = self._file.add_format({"bold": True, "bottom": 1})
+        self._moment = self._file.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"})
+        self._long = self._file.add_format({"align": "right"})
+        self._amounts: dict[int, Format] = {}
+        self._sheets = 0
+        self._begin_sheet()
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Write the next rows."""
+        for row in rows:
+            if self._at == ROWS_MAX:
+                self._end_sheet()
+                self._begin_sheet()
+            for column, cell in enumerate(row):
+                self._write(column, cell)
+            self._at += 1
+
+    def close(self) -> None:
+        """Finish the file."""
+        self._end_sheet()
+        self._file.close()
+
+    def _begin_sheet(self) -> None:
+        self._sheets += 1
+        name = self._name if self._sheets == 1 else f"{self._name} {self._sheets}"
+        self._sheet: Worksheet = self._file.add_worksheet(name)
+        for at, column in enumerate(self._columns):
+            self._sheet.set_column(at, at, column.width)
+            self._sheet.write_string(0, at, column.title, self._head)
+        self._sheet.freeze_panes(1, 0)
+        self._at = 1
+
+    def _end_sheet(self) -> None:
+        self._sheet.autofilter(0, 0, self._at - 1, len(self._columns) - 1)
+
+    def _write(self, column: int, cell: Cell) -> None:
+        match cell:
+            case None | "":
+                pass
+            case str():
+                self._sheet.write_string(self._at, column, cell)
+            case int():
+                self._sheet.write_number(self._at, column, cell)
+            case Amount(minor, exponent) if len(str(abs(minor))) > DIGITS_MAX:
+                text = format_amount(minor, exponent)
+                self._sheet.write_string(self._at, column, text, self._long)
+            case Amount(minor, exponent):
+                number = minor / 10**exponent
+                self._sheet.write_number(self._at, column, number, self._decimals(exponent))
+            case Moment(ms):
+                moment = datetime.fromtimestamp(ms // 1000, self._zone).replace(tzinfo=None)
+                self._sheet.write_datetime(self._at, column, moment, self._moment)
+
+    def _decimals(self, exponent: int) -> "Format":
+        """Numbers with all decimals of their asset; spreadsheets show the signs of their own country."""
+        if exponent not in self._amounts:
+            places = f".{'0' * exponent}" if exponent else ""
+            self._amounts[exponent] = self._file.add_format({"num_format": f"#,##0{places}"})
+        return self._amounts[exponent]

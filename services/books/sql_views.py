@@ -1,0 +1,210 @@
+"""What analysts read with any SQL client: a few views with names for ever, whatever the tables beneath them look like.
+
+Accounts, ids and links are in hex, times in ISO 8601 (UTC), amounts whole minor units beside the asset's decimal places. A view may get
+more columns at its end; a change of anything else gets a new name, `v2_…`, and the old one stays. Described in `docs/guides/history-and-statements.md`.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sqlalchemy import Connection, Select, case, cast, func, literal, literal_column, select, text
+from sqlalchemy.types import DateTime, Float, String
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import BY_NUMBER
+from tallystick.network.wire.transactions.codec import KIND_OF
+from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.tables import Tables
+
+ANALYST: Final = "analyst"
+"""A PostgreSQL role of this name may read the views, and nothing else, from the next start of the books on."""
+
+Column = Any
+
+
+def make_views(connection: Connection, tables: Tables) -> None:
+    """Have the views show this generation, in the transaction that runs."""
+    dialect = connection.dialect
+    views = {
+        name: str(
+            make(tables, _WORDS[dialect.name]).compile(
+                dialect=dialect, compile_kwargs={"literal_binds": True}
+            )
+        )
+        for name, make in _MAKERS.items()
+    }
+    if dialect.name == "sqlite":
+        for name, view in views.items():
+            connection.exec_driver_sql(f"DROP VIEW IF EXISTS {name}")
+            connection.exec_driver_sql(f"CREATE VIEW {name} AS {view}")
+        return
+    for name, view in views.items():  # replaced, not dropped: what somebody was granted stays
+        connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {view}")
+    let_analyst_read(connection)
+
+
+def let_analyst_read(connection: Connection) -> None:
+    """Let the role `ANALYST` read the views, if there is such a role."""
+    known = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
+    if connection.dialect.name != "sqlite" and connection.scalar(known, {"name": ANALYST}):
+        connection.exec_driver_sql(f"GRANT SELECT ON {', '.join(_MAKERS)} TO {ANALYST}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Words:
+    """What each database says in its own way."""
+
+    hexed: Callable[[Column], Column]
+    """Bytes as hex."""
+    time_of: Callable[[Column], Column]
+    """Milliseconds as ISO 8601."""
+
+
+def _sqlite_time(milliseconds: Column) -> Column:
+    return func.strftime("%Y-%m-%dT%H:%M:%fZ", milliseconds / literal_column("1000.0"), "unixepoch")
+
+
+def _postgres_time(milliseconds: Column) -> Column:
+    moment = func.to_timestamp(cast(milliseconds, Float) / literal_column("1000.0"))
+    return func.to_char(
+        func.timezone("UTC", moment, type_=DateTime), 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'
+    )
+
+
+_WORDS: Final = {
+    "sqlite": _Words(lambda data: func.nullif(func.lower(func.hex(data)), ""), _sqlite_time),
+    "postgresql": _Words(lambda data: func.encode(data, "hex"), _postgres_time),
+}
+
+
+def _blocks(tables: Tables, words: _Words) -> Select[Any]:
+    blocks = tables.blocks.c
+    return select(
+        blocks.height,
+        words.time_of(blocks.time_ms).label("time"),
+        blocks.transactions,
+        words.hexed(blocks.link).label("link"),
+    )
+
+
+def _accounts(tables: Tables, words: _Words) -> Select[Any]:
+    accounts, banks = tables.accounts, tables.banks
+    return select(
+        words.hexed(accounts.c.account).label("account"),
+        banks.c.name.label("bank"),
+        accounts.c.serial,
+        accounts.c.tier,
+        _height(accounts.c.opened).label("opened_height"),
+    ).join_from(accounts, banks, banks.c.number == accounts.c.participant)
+
+
+def _payments(tables: Tables, words: _Words) -> Select[Any]:
+    payments, blocks, assets = tables.payments, tables.blocks, tables.assets
+    payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
+    payer_bank, payee_bank = tables.banks.alias("payer_bank"), tables.banks.alias("payee_bank")
+    kinds = ((number, kind.__name__) for number, kind in KIND_OF.items())
+    reasons = ((number, reason.code) for number, reason in BY_NUMBER.items())
+    return (
+        select(
+            _height(payments.c.position).label("height"),
+            _index(payments.c.position).label("index_in_block"),
+            words.time_of(blocks.c.time_ms).label("time"),
+            _named(payments.c.kind, kinds).label("kind"),
+            words.hexed(payer.c.account).label("payer"),
+            payer_bank.c.name.label("payer_bank"),
+            words.hexed(payee.c.account).label("payee"),
+            payee_bank.c.name.label("payee_bank"),
+            assets.c.code.label("asset"),
+            payments.c.amount_minor,
+            assets.c.exponent,
+            _named(payments.c.status, ((int(each), each.name) for each in Status)).label("status"),
+            _named(payments.c.reason, reasons).label("reason"),
+            words.hexed(payments.c.id).label("id"),
+            words.hexed(payments.c.request).label("request"),
+        )
+        .join_from(payments, blocks, blocks.c.height == _height(payments.c.position))
+        .join(payer, payer.c.number == payments.c.payer)
+        .outerjoin(payer_bank, payer_bank.c.number == payer.c.participant)
+        .outerjoin(payee, payee.c.number == payments.c.payee)
+        .outerjoin(payee_bank, payee_bank.c.number == payee.c.participant)
+        .outerjoin(assets, assets.c.number == payments.c.asset)
+    )
+
+
+def _entries(tables: Tables, words: _Words) -> Select[Any]:
+    entries, accounts, assets, blocks = (
+        tables.entries,
+        tables.accounts,
+        tables.assets,
+        tables.blocks,
+    )
+    other = accounts.alias("other")
+    return (
+        select(
+            words.hexed(accounts.c.account).label("account"),
+            assets.c.code.label("asset"),
+            _height(entries.c.position).label("height"),
+            _index(entries.c.position).label("index_in_block"),
+            words.time_of(blocks.c.time_ms).label("time"),
+            words.hexed(other.c.account).label("other"),
+            entries.c.amount_minor.label("moved_minor"),
+            entries.c.balance_minor,
+            assets.c.exponent,
+        )
+        .join_from(accounts, entries, entries.c.account == accounts.c.number)
+        .join(assets, assets.c.number == entries.c.asset)
+        .join(blocks, blocks.c.height == _height(entries.c.position))
+        .outerjoin(other, other.c.number == entries.c.other)
+    )
+
+
+def _balances(tables: Tables, words: _Words) -> Select[Any]:
+    """One look into the index for each account and asset, and not through all entries."""
+    accounts, assets, entries = tables.accounts, tables.assets, tables.entries
+
+    def last(name: str) -> Column:
+        return (
+            select(entries.c[name])
+            .where(entries.c.account == accounts.c.number, entries.c.asset == assets.c.number)
+            .order_by(entries.c.position.desc(), entries.c.side.desc())
+            .limit(literal_column("1"))
+            .scalar_subquery()
+        )
+
+    held = (
+        select(
+            words.hexed(accounts.c.account).label("account"),
+            tables.banks.c.name.label("bank"),
+            assets.c.code.label("asset"),
+            last("balance_minor").label("balance_minor"),
+            assets.c.exponent,
+            _height(last("position")).label("since_height"),
+        )
+        .join_from(accounts, tables.banks, tables.banks.c.number == accounts.c.participant)
+        .join(assets, assets.c.exponent.is_not(None))
+        .subquery("held")
+    )
+    return select(held).where(held.c.balance_minor.is_not(None))
+
+
+def _height(position: Column) -> Column:
+    return position.bitwise_rshift(INDEX_BITS)
+
+
+def _index(position: Column) -> Column:
+    return position.bitwise_and(literal((1 << INDEX_BITS) - 1))
+
+
+def _named(column: Column, names: Iterable[tuple[int, str]]) -> Column:
+    """The words for a column's numbers; NULL for one that has none."""
+    return case(*((column == number, cast(literal(name), String)) for number, name in names))
+
+
+_MAKERS: Final = {
+    "v1_blocks": _blocks,
+    "v1_accounts": _accounts,
+    "v1_payments": _payments,
+    "v1_entries": _entries,
+    "v1_balances": _balances,
+}

@@ -1,0 +1,14 @@
+"""Alembic runs this: the migrations go through the connection that `migrating.migrate` was given, in its transaction."""
+
+from alembic import context
+
+from tallystick.services.books.store.migration_runner import VERSIONS
+from tallystick.services.books.store.tables import KEPT
+
+context.configure(
+    connection=context.config.attributes["connection"],
+    target_metadata=KEPT,
+    version_table=VERSIONS,
+    transactional_ddl=True,
+)
+context.run_migrations()

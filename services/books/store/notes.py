@@ -1,0 +1,121 @@
+"""What people write beside a payment or an account: who has seen to it, and how."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.store.encryption import holders, note_purpose, people_in, written
+from tallystick.services.books.store.tables import NOTE_MAX, NOTES
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.personal_data.authors import conceal_principal, is_concealed, reveal
+from tallystick.services.personal_data.vault import Vault
+
+SHOWN_MAX: Final = 200
+_SAID: Final = msgspec.json.Encoder()
+_READ: Final = msgspec.json.Decoder(tuple[str, str])
+"""Text and author."""
+
+
+@dataclass(frozen=True, slots=True)
+class Note:
+    """One of them."""
+
+    text: str
+    author: str
+    written_ms: int
+
+
+def write(
+    connection: Connection,
+    vault: Vault,
+    viewer: Viewer,
+    account: bytes,
+    id_: bytes | None,
+    text: str,
+    now_ms: int,
+) -> Note:
+    """Keep a note for the viewer's own house. `id_` None: about the account. `Refused(BAD_FIELD)` for an empty or too long one."""
+    text = text.strip()
+    if not text or len(text) > NOTE_MAX or "\0" in text:
+        raise Refused(
+            RejectReason.BAD_FIELD, f"a note has 1 to {NOTE_MAX:,} characters, none of them NUL"
+        )
+    owner, people = _house(viewer), holders(vault, [account])
+    author = conceal_principal(vault, viewer.name)
+    row = {
+        "owner": owner,
+        "account": account,
+        "id": id_,
+        "people": written(people),
+        "sealed": vault.seal(people, _SAID.encode((text, author)), note_purpose(account, id_)),
+        "written_ms": now_ms,
+    }
+    connection.execute(insert(NOTES), row)
+    return Note(text, viewer.name, now_ms)
+
+
+def beside(
+    connection: Connection, vault: Vault, viewer: Viewer, account: bytes, id_: bytes | None
+) -> list[Note]:
+    """What the viewer's own house has written, the oldest first."""
+    about = NOTES.c.id.is_(None) if id_ is None else NOTES.c.id == id_
+    rows = connection.execute(
+        select(NOTES)
+        .where(NOTES.c.account == account, about, _of(_house(viewer)))
+        .order_by(NOTES.c.number)
+        .limit(SHOWN_MAX)
+    )
+    return read(vault, rows)
+
+
+def read(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
+    """What these rows say, but for those about somebody who has been erased."""
+    stored = [note for _, note in opened(vault, rows)]
+    name = reveal(vault, {note.author for note in stored})
+    return [Note(note.text, name[note.author], note.written_ms) for note in stored]
+
+
+def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]]:
+    """Return each row that opens with its note, whose author is still a pseudonym."""
+    rows = list(rows)
+    contents = vault.open_many(
+        (people_in(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
+    )
+    return [
+        (row, Note(*_READ.decode(said), row.written_ms))
+        for row, said in zip(rows, contents, strict=True)
+        if said is not None
+    ]
+
+
+def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
+    """Replace the authors that earlier releases stored by name with pseudonyms."""
+    in_order = select(NOTES).order_by(NOTES.c.number)
+    oldest = opened(vault, connection.execute(in_order.limit(SHOWN_MAX)))
+    if all(is_concealed(note.author) for _, note in oldest):
+        return
+    for row, note in opened(vault, connection.execute(in_order)):
+        if not is_concealed(note.author):
+            said = _SAID.encode((note.text, conceal_principal(vault, note.author)))
+            sealed = vault.seal(people_in(row.people), said, note_purpose(row.account, row.id))
+            connection.execute(
+                update(NOTES).where(NOTES.c.number == row.number).values(sealed=sealed)
+            )
+
+
+def _house(viewer: Viewer) -> int | None:
+    """Whose notes these are: a bank's, or the supervisor's (None). `Refused(FORBIDDEN)` for a customer's token."""
+    if viewer.everything:
+        return None
+    if viewer.participant is None:
+        raise Refused(RejectReason.FORBIDDEN, "Notes are for a bank's people and the supervisor.")
+    return viewer.participant
+
+
+def _of(house: int | None) -> ColumnElement[bool]:
+    return NOTES.c.owner.is_(None) if house is None else NOTES.c.owner == house

@@ -1,0 +1,111 @@
+"""Asks every node of network.json how it is, every few seconds. A certificate does not tell: it holds the first votes of a quorum, and a member
+that is well may be in none.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+import structlog
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database import Database
+from tallystick.services.books.node_status import NodeState, note_states
+from tallystick.services.books.sync.node_client import chosen, read_token
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.reads.node_reader import NodeStatus, Reader
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.endpoints import Endpoints, Patience
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.response_checks import Checker
+
+EVERY_S: Final = 5.0
+_PATIENCE: Final = Patience(connect_s=2.0, answer_s=3.0)
+
+log = structlog.get_logger("tallystick.books")
+
+
+class Statuses(Protocol):
+    """Whoever can ask all nodes."""
+
+    @property
+    def numbers(self) -> Mapping[str, int | None]:
+        """Name → the node's number, where network.json says it."""
+        ...
+
+    async def ask(self) -> list[NodeStatus]:
+        """What each says, or why it says nothing."""
+        ...
+
+
+class HttpStatuses:
+    """Real ones, under the books' token, also once it was renewed in its file."""
+
+    def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
+        self._path, self._network = config.token, network
+        self.numbers = {entry.name: entry.node for entry in chosen(network, ())}
+        self._token: str | AppToken = ""
+        self._endpoints: Endpoints | None = None
+
+    async def ask(self) -> list[NodeStatus]:
+        """See `Statuses`. `OperationalError` if the token cannot be read."""
+        token = read_token(self._path)
+        if self._endpoints is None or token != self._token:
+            await self.close()
+            entries = chosen(self._network, ())
+            self._token, self._endpoints = token, Endpoints(entries, Credentials(token=token), _PATIENCE)  # fmt: skip
+        genesis = self._network.genesis
+        return await Reader(self._endpoints, Checker(genesis), Terms.of(genesis)).status()
+
+    async def close(self) -> None:
+        if self._endpoints is not None:
+            await self._endpoints.close()
+
+
+class NodeWatching:
+    """Keeps what the nodes say."""
+
+    def __init__(
+        self,
+        database: Database,
+        statuses: Statuses,
+        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    ) -> None:
+        self._database = database
+        self._statuses = statuses
+        self._now_ms = now_ms
+
+    async def run(self) -> None:
+        """Ask for ever. What fails is told, and tried again."""
+        while True:
+            try:
+                await self.round()
+            except OperationalError as error:
+                log.warning("nobody knows how the nodes are", why=str(error))
+            await asyncio.sleep(EVERY_S)
+
+    async def round(self) -> None:
+        """Ask all of them once."""
+        found = await self._statuses.ask()
+        numbers, now_ms = self._statuses.numbers, self._now_ms()
+        states = [_state(each, numbers.get(each.name), now_ms) for each in found]
+        await self._database.write(note_states, states)
+
+
+def _state(said: NodeStatus, number: int | None, now_ms: int) -> NodeState:
+    status = said.status
+    if status is None:
+        why = "" if said.error is None else said.error.sentence
+        return NodeState(said.name, number, answers=False, sentence=why)
+    return NodeState(
+        name=said.name,
+        node=status.node,
+        answers=True,
+        height=status.height,
+        block_time_ms=status.block_time_ms,
+        answered_ms=now_ms,
+        sentence=status.halted or "",
+    )

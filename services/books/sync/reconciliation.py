@@ -1,0 +1,129 @@
+"""Compares balances with the certified state, account by account, for as long as the books run.
+
+The books add up what payments say, and the members sign what accounts hold: if both fit, nothing was left out and nothing written twice. A
+node proves an account as of its last block, and the books answer as of that same block. Decided here: who is next, and when an account
+is an alarm. Not here: how a proof is checked (`tallystick.wallet.verification.response_checks`).
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Final, Protocol
+
+import structlog
+from sqlalchemy import select
+from sqlalchemy.exc import SQLAlchemyError
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.queries.account_history import balances
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.sync.alerts import AlarmKind, alarms_about, end_alarm, raise_alarm
+from tallystick.services.books.sync.node_client import NoAnswer, Proven
+from tallystick.services.books.sync.progress import note_agreed
+from tallystick.services.books.visibility import Viewer
+
+ACCOUNTS_AT_ONCE: Final = 8
+"""Of one round: open alarms first, then accounts that were just paid from or to, then the next ones in order."""
+PAUSE_S: Final = 2.0
+"""Between two rounds: a node proves four accounts a second, which costs it a few milliseconds."""
+
+_EVERYTHING: Final = Viewer("the books", everything=True)
+
+log = structlog.get_logger("tallystick.books")
+
+
+class Proofs(Protocol):
+    """Whoever has proofs of accounts."""
+
+    async def account(self, account: bytes) -> Proven:
+        """Verified. May raise `NoAnswer`."""
+        ...
+
+
+class Comparing:
+    """Goes round all accounts."""
+
+    def __init__(
+        self,
+        books: Books,
+        proofs: Proofs,
+        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    ) -> None:
+        self._books = books
+        self._proofs = proofs
+        self._now_ms = now_ms
+        self._passed = 0
+        """The number of the last account that came in order."""
+        self._paid = 0
+        """The last payment whose accounts were compared."""
+
+    async def run(self) -> None:
+        """Compare for ever."""
+        while True:
+            try:
+                await self.round()
+            except (NoAnswer, Refused, OperationalError, SQLAlchemyError, OSError) as error:
+                log.debug("no balances were compared", why=str(error))
+            await asyncio.sleep(PAUSE_S)
+
+    async def round(self) -> None:
+        """Compare the next few accounts."""
+        agreed = [await self._compare(account) for account in await self._books.ask(self._next)]
+        if any(agreed):
+            await self._books.database.write(note_agreed, max(agreed))
+
+    def _next(self, look: Look) -> list[bytes]:
+        """Whose turn it is."""
+        chosen = dict.fromkeys(map(bytes.fromhex, alarms_about(look.connection, AlarmKind.BALANCE)))
+        chosen |= dict.fromkeys(self._just_paid(look))
+        chosen = dict.fromkeys(
+            list(chosen)[: ACCOUNTS_AT_ONCE - 2]
+        )  # the others come round as well
+        accounts = look.tables.accounts.c
+        in_order = look.connection.execute(
+            select(accounts.number, accounts.account)
+            .where(accounts.number > self._passed, accounts.participant.is_not(None))
+            .order_by(accounts.number)
+            .limit(ACCOUNTS_AT_ONCE - len(chosen))
+        ).all()
+        self._passed = in_order[-1].number if in_order else 0
+        return list(chosen | dict.fromkeys(row.account for row in in_order))
+
+    def _just_paid(self, look: Look) -> list[bytes]:
+        """Accounts of the newest payments that were not compared yet."""
+        payments, accounts = look.tables.payments.c, look.tables.accounts.c
+        newest = look.connection.execute(
+            select(payments.position, payments.payer, payments.payee)
+            .where(payments.position > self._paid)
+            .order_by(payments.position.desc())
+            .limit(ACCOUNTS_AT_ONCE)
+        ).all()
+        if not newest:
+            return []
+        self._paid = newest[0].position
+        numbers = {number for row in newest for number in (row.payer, row.payee)} - {None}
+        known = accounts.number.in_(numbers), accounts.participant.is_not(None)
+        return list(look.connection.scalars(select(accounts.account).where(*known)))
+
+    async def _compare(self, account: bytes) -> int:
+        """The height at which it agreed; 0: it did not."""
+        proven = await self._proofs.account(account)
+        await self._books.wait_for(proven.height)
+        held = await self._books.ask(balances, _EVERYTHING, account, proven.height)
+        ours = {each.asset.code: each.balance_minor for each in held if each.balance_minor}
+        theirs = {code: amount for code, amount in proven.minor.items() if amount}
+        about, now_ms, database = account.hex(), self._now_ms(), self._books.database
+        if ours == theirs:
+            if about in await database.read(alarms_about, AlarmKind.BALANCE):
+                await database.write(end_alarm, AlarmKind.BALANCE, about, now_ms)
+                log.info("an account's balance fits again", account=about)
+            return proven.height
+        code = min(code for code in ours | theirs if ours.get(code) != theirs.get(code))
+        sentence = (
+            f"account {about} holds {theirs.get(code, 0)} {code} (minor units) by the certified state after block {proven.height}, and"
+            f" {ours.get(code, 0)} in these books. `tallystick books rebuild` makes the tables anew from the certified records"
+        )
+        alarm = AlarmKind.BALANCE, about, proven.height, sentence, now_ms
+        if await database.write(raise_alarm, *alarm):
+            log.error("a balance differs from the certified state", account=about, why=sentence)
+        return 0

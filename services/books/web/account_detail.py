@@ -1,0 +1,136 @@
+"""Two pages of an account: its history, and its statement for a day, a month or a year."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import date, timedelta
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.date_periods import days_of
+from tallystick.services.books import queries
+from tallystick.services.books.api.statement_export import send_statement
+from tallystick.services.books.queries import Period, period_of
+from tallystick.services.books.queries.name_lookup import own_account, parties
+from tallystick.services.books.queries.turnover import Turnover, turnover
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Line, Page, Party, Totals
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.list_filters import Filters, filters_of
+from tallystick.services.books.web.request_context import Visit
+
+ROWS: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """What the page of a statement shows: the totals of each asset, and one page of entries."""
+
+    holder: Party
+    period: Period
+    totals: tuple[Totals, ...]
+    page: Page[Line]
+    turnovers: Mapping[str, Turnover]
+    """By asset code."""
+
+    @property
+    def has_holds(self) -> bool:
+        """Whether funds were reserved or returned, which the list of settled payments omits."""
+        pairs = ((each, self.turnovers[each.asset.code]) for each in self.totals)
+        return any(
+            (totals.in_minor, totals.out_minor) != (settled.received_minor, settled.paid_minor)
+            for totals, settled in pairs
+        )
+
+    @property
+    def is_over(self) -> bool:
+        """Whether no more blocks can fall into the period."""
+        return self.page.as_of.time_ms >= self.period.end_ms
+
+
+async def history(visit: Visit) -> web.StreamResponse:
+    """All entries of an account, with filters, newest first."""
+    account = parse_account(visit.request.match_info["account"])
+    genesis = visit.pages.books.genesis
+    assets = await visit.ask(queries.asset_codes)
+    filters = filters_of(visit.request.query, genesis, visit.pages.zone, assets)
+    page = await visit.ask(queries.history, account, filters.wanted)
+    path = f"/accounts/{account.hex()}"
+    return visit.page(
+        "history.html",
+        page.as_of,
+        page=page,
+        filters=filters,
+        account=account,
+        path=path,
+        genesis=genesis,
+    )
+
+
+async def statement_file(visit: Visit) -> web.StreamResponse:
+    """The same as a file of any length, as the interface gives it."""
+    return await send_statement(visit.request, visit.viewer, for_people=True)
+
+
+async def statement(visit: Visit) -> web.StreamResponse:
+    """A day's, month's or year's statement in ledger order; yesterday's unless the address names another."""
+    account = parse_account(visit.request.match_info["account"])
+    zone = visit.pages.zone
+    today = zone.day_of(visit.now_ms).date
+    text = visit.field("period") or (today - timedelta(days=1)).isoformat()
+    assets = await visit.ask(queries.asset_codes)
+    filters = filters_of(visit.request.query, visit.pages.books.genesis, zone, assets)
+    found = await visit.ask(statement_of, account, text, zone, filters)
+    begin, end = days_of(text)
+    return visit.page(
+        "statement.html",
+        found.page.as_of,
+        statement=found,
+        account=account,
+        path=f"/accounts/{account.hex()}",
+        text=text,
+        begin=begin,
+        end=end - timedelta(days=1),
+        earlier=neighbour(text, -1),
+        later=neighbour(text, 1) if end <= today else None,
+        months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
+        today=today,
+        filters=filters,
+    )
+
+
+def statement_of(
+    look: Look, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
+) -> Statement:
+    """The statement of a period such as `2026-12-22`, `2026-12` or `2026`."""
+    period = period_of(look, text, zone.info)
+    wanted = replace(
+        filters.wanted,
+        from_ms=period.begin_ms,
+        to_ms=period.end_ms,
+        status=Status.SETTLED,
+        newest_first=False,
+        limit=ROWS,
+    )
+    heights = period.first_height, period.last_height
+    totals = queries.statement(look, viewer, account, *heights)
+    number = own_account(look, viewer, account)
+    holder = parties(look, [number])[number]
+    turnovers = {each.asset.code: turnover(look, number, each, *heights) for each in totals}
+    page = queries.history(look, viewer, account, wanted)
+    return Statement(holder, period, totals, page, turnovers)
+
+
+def neighbour(text: str, way: int) -> str:
+    """The period of the same length before (-1) or after (1) a period."""
+    begin, end = days_of(text)
+    near = end if way > 0 else begin - timedelta(days=1)
+    return _spelled(near, len(text))
+
+
+def _spelled(day: date, length: int) -> str:
+    """`2026`, `2026-12` or `2026-12-22`, as long as asked for."""
+    return day.isoformat()[:length]

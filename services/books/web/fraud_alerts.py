@@ -1,0 +1,99 @@
+"""What a fraud model has noticed, as a part of the list of work; and the form by which a person says whether it was fraud."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.fraud_dispositions import give_verdict, may_judge
+from tallystick.services.books.fraud_views import Notice
+from tallystick.services.books.queries.fraud_alerts import WantedNotices, judged_between, notices
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.login import inside
+from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.sessions import FORM
+
+OPEN_MAX: Final = 100
+JUDGED_MAX: Final = 50
+IS_FRAUD: Final[Mapping[str, bool]] = {"yes": True, "no": False}
+"""What the field `fraud` of a form may say."""
+
+Payers = tuple[tuple[Notice, ...], ...]
+"""For each payer his notices, the oldest first; the payer with the highest score comes first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Noticed:
+    """The notices on one day's list."""
+
+    open: Payers
+    """Without a verdict when the day ended, of earlier days too."""
+    earlier: Place | None
+    """From where more of them are to be looked for."""
+    has_more: bool
+    """Whether more are known to be open."""
+    judged: Payers
+    """The day's other notices, and those that were judged on it."""
+    has_more_judged: bool
+
+    @property
+    def count(self) -> int:
+        """How many open ones are shown."""
+        return sum(map(len, self.open))
+
+
+def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None) -> Noticed:
+    """Return the notices of a day's list. `before`: only the open ones in front of this place."""
+    then = WantedNotices(judged_before_ms=day.to_ms)
+    open_ = notices(look, viewer, replace(then, judged=False, before=before, limit=OPEN_MAX))
+    done = notices(look, viewer, replace(then, judged=True, from_ms=day.from_ms, limit=JUDGED_MAX))
+    lately = judged_between(look, viewer, day.from_ms, day.to_ms, JUDGED_MAX + 1)
+    judged = {each.payment.place: each for each in (*lately, *done.lines)}
+    return Noticed(
+        open=_by_payer(open_.lines),
+        earlier=open_.next,
+        has_more=open_.next is not None and open_.searched_to is None,
+        judged=_by_payer(list(judged.values())[:JUDGED_MAX]),
+        has_more_judged=len(judged) > JUDGED_MAX or done.next is not None,
+    )
+
+
+def judges(visit: Visit) -> bool:
+    """Return whether the visitor may give verdicts."""
+    return may_judge(visit.viewer, compliance=visit.identity.compliance)
+
+
+async def judge(visit: Visit) -> web.StreamResponse:
+    """Keep the verdict of a form, and lead back to the page that it stood on."""
+    place = place_from(visit.request.match_info["place"])
+    found = await visit.request.post()
+    said = {name: value for name, value in found.items() if isinstance(value, str)}
+    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this page.")
+    if said.get("fraud") not in IS_FRAUD:
+        raise Refused(RejectReason.BAD_FIELD, "Say whether it was fraud.")
+    await keep_verdict(visit, place, is_fraud=IS_FRAUD[said["fraud"]])
+    back = inside(said.get("back", f"/payments/{place}"))
+    return web.Response(status=303, headers={hdrs.LOCATION: f"{back}#noticed"})
+
+
+async def keep_verdict(visit: Visit, place: Place, *, is_fraud: bool) -> None:
+    """Keep the visitor's verdict on the payment at a place; see `give_verdict`."""
+    books, compliance = visit.pages.books, visit.identity.compliance
+    await give_verdict(
+        books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance
+    )
+
+
+def _by_payer(found: Iterable[Notice]) -> Payers:
+    payers: dict[bytes, list[Notice]] = {}
+    for each in sorted(found, key=lambda each: each.payment.place):
+        payers.setdefault(each.payment.payer.account, []).append(each)
+    ranked = sorted(payers.values(), key=lambda his: -max(each.score for each in his))
+    return tuple(map(tuple, ranked))

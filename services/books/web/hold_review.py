@@ -1,0 +1,222 @@
+"""An officer's case: a payment that waits, what the rules saw, what its payer usually does, and the decision, which the officer signs in his
+own browser's wallet.
+
+Decided here: the two steps, and what is said of a decision that is under way. Not here: who may decide (the ledger says), the list of cases
+(`compliance`).
+"""
+
+from secrets import token_bytes
+from typing import Final, NamedTuple
+
+import structlog
+from aiohttp import hdrs, web
+from msgspec import json
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.eip712 import Digester, Domain, typed_data
+from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Decide, Ruling
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.api.dependencies import ask
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.fraud_views import Notice
+from tallystick.services.books.queries.fraud_alerts import notice_of
+from tallystick.services.books.queries.holds import case_of
+from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import AsOf, Case
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.browser_signatures import form_said, shown, signed_by_wallet
+from tallystick.services.books.web.fraud_alerts import IS_FRAUD, judges, keep_verdict
+from tallystick.services.books.web.payment_form import PAYING
+from tallystick.services.books.web.request_context import Visit
+from tallystick.wallet.core import hold_builder
+from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import WalletError
+
+VALID_MS: Final = 600_000
+
+VERDICTS: Final = {
+    "let-go": Ruling.LET_GO,
+    "deny": Ruling.DENY,
+    "cancel": Ruling.CANCEL,
+}
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+class _Known(NamedTuple):
+    """A case and what stands around it, from one state of the books."""
+
+    case: Case
+    notice: Notice | None
+    as_of: AsOf
+
+
+async def shown_case(visit: Visit) -> web.StreamResponse:
+    """The case with this digest, and who may decide it."""
+    return await _case(visit)
+
+
+async def prepare(visit: Visit) -> web.StreamResponse:
+    """The decision as it will be signed, for the officer and for his wallet."""
+    said = await form_said(visit)
+    known = await visit.ask(_known, _digest(visit))
+    if not _can_sign(visit):
+        return await _case(visit, "Your token does not allow decisions on this payment.", 403)
+    case, payment = known.case, known.case.payment
+    chosen = said.get("account", "").strip()
+    genesis = visit.pages.books.genesis
+    ruling = VERDICTS.get(said.get("verdict", ""))
+    if ruling is None:
+        raise Refused(RejectReason.BAD_FIELD, "Say what you decide.")
+    fraud = _fraud_said(visit, said, known)
+    if ruling is Ruling.LET_GO and IS_FRAUD.get(fraud):
+        return await _case(
+            visit, "You call it fraud and would let it go. Choose again.", 400, chosen
+        )
+    try:
+        draft = hold_builder.decide(
+            Terms.of(genesis),
+            account=parse_account(chosen),
+            payment=TxDigest(case.digest),
+            creditor=AccountId(present(payment.payee, "a payment without a payee").account),
+            asset=present(payment.asset, "a payment without an asset").code,
+            amount_minor=present(payment.asked_minor, "a payment without an amount"),
+            ruling=ruling,
+            id=PaymentId(token_bytes(32)),
+            now_ms=visit.now_ms,
+            valid_for_ms=VALID_MS,
+        )
+    except Refused as refused:
+        return await _case(visit, refused.detail, 400, chosen)
+    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
+    return visit.page(
+        "decide_sign.html",
+        case=case,
+        verdict=said["verdict"],
+        fraud=fraud,
+        transaction=encode(draft).hex(),
+        typed=json.encode(shown(typed_data(domain, draft))).decode(),
+        chain=hex(domain.chain),
+        until_ms=draft.valid_until_ms,
+    )
+
+
+async def send(visit: Visit) -> web.StreamResponse:
+    """The signed decision leaves; then the case as it stands now. A decision may be sent again: it counts once. A verdict on fraud that comes
+    with it is kept unless the ledger rejects the decision."""
+    said = await form_said(visit)
+    genesis = visit.pages.books.genesis
+    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
+    try:
+        draft, signed = signed_by_wallet(said, Decide, Digester(domain))
+    except Refused as refused:
+        return await _case(visit, refused.detail, 400)
+    if draft.payment != _digest(visit):
+        return await _case(visit, "The decision is about another payment.", 400)
+    known = await visit.ask(_known, _digest(visit)) if said.get("fraud") else None
+    fraud = "" if known is None else _fraud_said(visit, said, known)
+    status, fault, height = await _sent(visit, signed)
+    if known is not None and fraud and status != _REJECTED:
+        try:
+            await keep_verdict(visit, known.case.payment.place, is_fraud=IS_FRAUD[fraud])
+        except OperationalError as error:
+            log.warning("a verdict was not kept", error=str(error))
+            fault = f"{fault or 'Your decision counts.'} Your verdict on fraud may not have been kept: give it again."
+    if fault:
+        return await _case(visit, fault, status)
+    page = f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}"
+    return web.Response(status=303, headers={hdrs.LOCATION: page})
+
+
+async def _sent(visit: Visit, signed: Signed) -> tuple[int, str, int]:
+    """Send a decision. Return the status of the page, what is wrong or not known (empty: it counts), and the height of its block."""
+    try:
+        outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
+    except WalletError as error:
+        return 202, f"{error.sentence} {_OPEN}", 0
+    except Exception:  # whatever it was, the bytes may have left
+        log.exception("a signed decision failed on its way")
+        return 202, f"A fault of the books, whose log has the cause. {_OPEN}", 0
+    if isinstance(outcome, Rejected):
+        return _REJECTED, outcome.reason.sentence, 0
+    if not isinstance(outcome, Settled):
+        return 202, f"{outcome}. {_OPEN}", 0
+    return 200, "", outcome.receipt.outcome.height
+
+
+_REJECTED: Final = 409
+_OPEN: Final = "It is not known yet whether the decision counts: look again before you decide anew."
+
+
+def _fraud_said(visit: Visit, said: dict[str, str], known: _Known) -> str:
+    """Return what a form says of fraud, a key of `IS_FRAUD`; empty if nothing, or if there is no notice that the visitor may judge."""
+    fraud = said.get("fraud", "")
+    return fraud if fraud in IS_FRAUD and known.notice is not None and judges(visit) else ""
+
+
+async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = "") -> web.Response:
+    """Render the case, after waiting for the block that the query's `min_height` names."""
+    digest = _digest(visit)
+    known = await ask(visit.request, lambda look: _known(for_people(look), visit.viewer, digest))
+    decides = known.case.ended is None and _can_sign(visit)
+    is_refresh = "HX-Request" in visit.request.headers
+    payer = known.case.payment.payer
+    bank = ParticipantId(present(payer.participant, "a held payment without a payer's bank"))
+    root = account_id(chain_of(genesis_hash(visit.pages.books.genesis)), bank, 0)
+    signers: tuple[bytes, ...] = ()
+    if visit.viewer.is_customer:
+        signers = (payer.account,)
+    elif decides and not is_refresh:
+        signers = await _reviewers(visit, bank, root)
+    return visit.page(
+        "case.html",
+        known.as_of,
+        status,
+        case=known.case,
+        decides=decides,
+        signers=signers,
+        root=root,
+        chosen=chosen,
+        notice=known.notice,
+        judges=judges(visit),
+        fault=fault,
+        poll=None if known.case.ended else f"/waiting/{digest.hex()}",
+    )
+
+
+def _can_sign(visit: Visit) -> bool:
+    """Return whether the visitor can submit a decision. Supervisors only observe."""
+    can_submit = bool(visit.identity.token) and PAYING in visit.request.app
+    return can_submit and not visit.viewer.everything
+
+
+async def _reviewers(visit: Visit, bank: int, root: bytes) -> tuple[bytes, ...]:
+    """Return the bank's root account and its appointed reviewers; empty if no node responds."""
+    try:
+        appointed = await visit.request.app[PAYING].reviewers(bank, visit.identity.token)
+    except (WalletError, TimeoutError) as error:
+        log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
+        return ()
+    return (root, *(each for each in appointed if each != root))
+
+
+def _known(look: Look, viewer: Viewer, digest: bytes) -> _Known:
+    case = case_of(look, viewer, digest)
+    return _Known(case, notice_of(look, viewer, case.payment), look.as_of)
+
+
+def _digest(visit: Visit) -> bytes:
+    try:
+        digest = bytes.fromhex(visit.request.match_info["digest"])
+    except ValueError:
+        digest = b""
+    if len(digest) != 32:
+        raise Refused(RejectReason.NOT_FOUND, "No payment has this digest.")
+    return digest

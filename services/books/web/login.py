@@ -1,0 +1,135 @@
+"""The sign-in page with its form, and signing out."""
+
+from typing import Final
+from urllib.parse import quote, urlencode
+
+from aiohttp import BodyPartReader, hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.server.bounds import TOKEN_BYTES_MAX
+from tallystick.services.books.web.request_context import SHARED, Pages
+from tallystick.services.books.web.sessions import (
+    FORM,
+    OUT,
+    SESSION,
+    Identity,
+    drop_cookie,
+    set_session,
+)
+from tallystick.wallet.tabular.text_encoding import secret_in
+
+FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX
+"""A token with all the blanks and line breaks that a mail may add to it."""
+_FIELDS_MAX: Final = 8
+_STRANGE: Final = "This form was open for long, or did not come from this page. Send it again."
+
+
+async def sign_in_page(request: web.Request) -> web.Response:
+    """The form, or the first screen for whoever is signed in."""
+    pages = request.app[SHARED]
+    now_ms = pages.now_ms()
+    next_ = inside(request.query.get("next", "/"))
+    if pages.sessions.of(request, now_ms) is not None:
+        return web.Response(status=303, headers={hdrs.LOCATION: next_})
+    return sign_in_form(request, next_)
+
+
+async def sign_in(request: web.Request) -> web.Response:
+    """Takes the form: a session and the page that was asked for, or the form again with what is wrong."""
+    pages = request.app[SHARED]
+    fields = await _fields(request)
+    next_ = inside(fields.get("next", "/"))
+    try:
+        fault = _STRANGE
+        if pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
+            identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
+            response = web.Response(status=303, headers={hdrs.LOCATION: next_})
+            begin_session(response, pages, identity)
+            return response
+    except Refused as refused:
+        fault = refused.detail
+    return sign_in_form(request, next_, fault, by_token_first=True)
+
+
+def sign_in_form(
+    request: web.Request, next_: str, fault: str = "", by_token_first: bool = False
+) -> web.Response:
+    """The page with every way to sign in, and what was wrong. `by_token_first`: with the form for tokens open."""
+    pages = request.app[SHARED]
+    ways = () if pages.issuers is None else pages.issuers.names()
+    return pages.rendering.page(
+        request,
+        "sign_in.html",
+        pages.now_ms(),
+        status=400 if fault else 200,
+        next=next_,
+        fault=fault,
+        by_token_first=by_token_first,
+        ways=[
+            (name, f"/sign-in/with/{quote(name, safe='')}?{urlencode({'next': next_})}")
+            for name in ways
+        ],
+    )
+
+
+def begin_session(response: web.Response, pages: Pages, identity: Identity) -> int:
+    """Give the browser its session, which ends with what he signed in with. Returns how many characters it takes there."""
+    lasts_s = max(1, (identity.ends_ms - pages.now_ms()) // 1000)
+    text = pages.sessions.sealed(identity)
+    set_session(response, text, lasts_s)
+    return len(text)
+
+
+async def sign_out(request: web.Request) -> web.Response:
+    """Forgets the session, if the form is ours. Whoever came from an issuer is signed out there, too, by way of a page: a form may lead to no
+    other site."""
+    pages = request.app[SHARED]
+    fields = await _fields(request)
+    if not pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
+        return web.Response(status=303, headers={hdrs.LOCATION: "/"})
+    address = _way_out(request)
+    if address:
+        response = pages.rendering.page(request, "arriving.html", pages.now_ms(), address=address)
+    else:
+        response = web.Response(status=303, headers={hdrs.LOCATION: "/sign-in"})
+    drop_cookie(response, SESSION)
+    drop_cookie(response, OUT)
+    return response
+
+
+def _way_out(request: web.Request) -> str:
+    """Where his issuer signs somebody out; empty if he did not come from one."""
+    pages = request.app[SHARED]
+    identity = pages.sessions.of(request, pages.now_ms())
+    if pages.issuers is None or identity is None or not identity.issuer:
+        return ""
+    id_token = pages.sessions.opened_as(OUT, request.cookies.get(OUT, ""), str) or ""
+    return pages.issuers.way_out(identity, id_token, f"https://{request.host}/sign-in")
+
+
+def inside(path: str) -> str:
+    """A path of these pages, `/` for an address that leads elsewhere."""
+    ours = path.startswith("/") and not path.startswith(("//", "/\\", "/sign-"))
+    return path if ours and path.isprintable() and "\\" not in path else "/"
+
+
+async def _fields(request: web.Request) -> dict[str, str]:
+    """What a form says, each field within its bound; a file as the token in its first line."""
+    if not request.content_type.startswith("multipart/"):
+        form = await request.post()
+        return {name: value for name, value in form.items() if isinstance(value, str)}
+    found: dict[str, str] = {}
+    reader = await request.multipart()
+    for _ in range(_FIELDS_MAX):
+        part = await reader.next()
+        if not isinstance(part, BodyPartReader):
+            break
+        data = bytearray()
+        while len(data) <= FIELD_BYTES_MAX and (piece := await part.read_chunk()):
+            data += piece
+        if len(data) > FIELD_BYTES_MAX:
+            await part.release()
+        found[part.name or ""] = (
+            secret_in(bytes(data)) if part.name == "file" else data.decode("utf-8", "replace")
+        )
+    return found

@@ -1,0 +1,64 @@
+"""The way to an issuer's sign-in page, and back from it with a session.
+
+The browser comes back by a link from another site, which carries no strict cookie. So the way lies in one that such links do carry, and
+the answer is a page of ours that leads on: then the session is sent along.
+"""
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.web.login import begin_session, inside, sign_in_form
+from tallystick.services.books.web.oidc_login import WAY_MS, Way
+from tallystick.services.books.web.request_context import SHARED
+from tallystick.services.books.web.sessions import (
+    ALL_CHARACTERS_MAX,
+    COOKIE_CHARACTERS_MAX,
+    OUT,
+    WAY,
+    drop_cookie,
+    set_cookie,
+)
+
+
+async def begin(request: web.Request) -> web.Response:
+    """Leads to the issuer that was chosen, or back to the form with what is wrong."""
+    pages = request.app[SHARED]
+    next_ = inside(request.query.get("next", "/"))
+    if pages.issuers is None:
+        raise web.HTTPNotFound
+    back = f"https://{request.host}/sign-in/back"
+    try:
+        address, way = await pages.issuers.begin(request.match_info["name"], back, next_)
+    except Refused as refused:
+        return sign_in_form(request, next_, refused.detail)
+    response = web.Response(status=303, headers={hdrs.LOCATION: address})
+    sealed = pages.sessions.sealed_as(WAY, way)
+    set_cookie(response, WAY, sealed, WAY_MS // 1000, follows_links=True)
+    return response
+
+
+async def arrive(request: web.Request) -> web.Response:
+    """Takes the issuer's answer: a session and the page that was asked for, or the form with what is wrong."""
+    pages = request.app[SHARED]
+    if pages.issuers is None:
+        raise web.HTTPNotFound
+    way = pages.sessions.opened_as(WAY, request.cookies.get(WAY, ""), Way)
+    if way is not None and pages.now_ms() >= way.ends_ms:
+        way = None
+    try:
+        arrived = await pages.issuers.end(way, request.query)
+        response = pages.rendering.page(
+            request, "arriving.html", pages.now_ms(), address=arrived.next
+        )
+        taken = begin_session(response, pages, arrived.identity)
+    except Refused as refused:
+        response = sign_in_form(request, "/" if way is None else way.next, refused.detail)
+        drop_cookie(response, WAY)
+        return response
+    drop_cookie(response, WAY)
+    out = pages.sessions.sealed_as(OUT, arrived.id_token)
+    if len(out) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - taken):
+        set_cookie(response, OUT, out)
+    else:  # his issuer asks whether to sign him out
+        drop_cookie(response, OUT)
+    return response

@@ -1,0 +1,144 @@
+"""A bank's directory of payees as a page: look somebody up, put him in, import a file, remove him; and who has done so, and when.
+
+Whoever may pay for the bank may change it (`form_said`); its other people read it. Names come in forms' bodies, never in addresses, so no log has
+them.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books import payee_directory
+from tallystick.services.books.payee_directory import Known
+from tallystick.services.books.web.browser_signatures import form_said
+from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.sessions import FORM
+from tallystick.services.personal_data.payee_directory import Added
+from tallystick.wallet.core.payee_file import FIELDS, parse_payees
+
+ROWS: Final = 100
+FAULTS_SHOWN: Final = 20
+
+
+async def listed(visit: Visit) -> web.StreamResponse:
+    """The newest entries first; with `ended`, also those that hold no more."""
+    return await _page(visit)
+
+
+async def find(visit: Visit) -> web.StreamResponse:
+    """Whom a name, an IBAN or a number means."""
+    found = await visit.request.post()
+    mark, text = str(found.get("mark", "")), str(found.get("text", "")).strip()
+    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), mark):
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this page.")
+    if not text:
+        return await _page(visit)
+    (meant,) = await visit.ask(payee_directory.meant, [text])
+    said = f"{text} {meant.fault}." if meant.fault and not meant.payees else ""
+    return await _page(visit, text=text, found=meant.payees, faults=[said] if said else [])
+
+
+async def add(visit: Visit) -> web.StreamResponse:
+    """One payee as somebody typed him."""
+    said = await form_said(visit)
+    typed = {name: said.get(name, "") for name in FIELDS}
+    done = await _put(visit, [typed], said)
+    faults = [f"{_LABELS[each.field]}: {each.sentence}." for each in done.wrong]
+    return await _page(visit, typed=typed if faults else {}, faults=faults, done=done)
+
+
+async def take_file(visit: Visit) -> web.StreamResponse:
+    """All payees of a file, or none."""
+    said = await form_said(visit)
+    file = (await visit.request.post()).get("file")
+    content = file.file.read() if isinstance(file, web.FileField) else b""
+    payees = parse_payees(content, said.get("encoding", ""))
+    faults = [str(fault) for fault in payees.faults]
+    done = Added()
+    if not faults and payees.lines:
+        done = await _put(visit, [line.texts for line in payees.lines], said)
+        lines = payees.lines
+        faults = [
+            str(payees.fault(lines[each.place].line, each.field, each.sentence))
+            for each in done.wrong
+        ]
+    elif not faults:
+        faults = ["there are no payees below the line that names the columns"]
+    return await _page(visit, faults=faults, done=done, warnings=payees.warnings)
+
+
+async def remove(visit: Visit) -> web.StreamResponse:
+    """End an entry. Past payments go on naming him."""
+    said = await form_said(visit)
+    id_ = said.get("id", "")
+    if len(id_) != 32 or not set(id_) <= set("0123456789abcdef"):
+        raise Refused(RejectReason.BAD_REQUEST, "That is no payee's id.")
+    await payee_directory.remove(
+        visit.pages.books,
+        visit.viewer,
+        bytes.fromhex(id_),
+        visit.now_ms,
+        gateway_scope=visit.identity.gateway,
+    )
+    return await _page(visit, removed=True)
+
+
+_LABELS: Final = {
+    "name": "The name",
+    "account": "The account",
+    "iban": "The IBAN",
+    "bic": "The bank’s BIC",
+    "bank": "The bank’s BIC",
+    "number": "The number",
+}
+
+
+async def _put(visit: Visit, typed: Sequence[Mapping[str, str]], said: dict[str, str]) -> Added:
+    books, viewer = visit.pages.books, visit.viewer
+    return await payee_directory.put(
+        books,
+        viewer,
+        typed,
+        visit.now_ms,
+        replace="replace" in said,
+        gateway_scope=visit.identity.gateway,
+    )
+
+
+async def _page(
+    visit: Visit,
+    *,
+    text: str = "",
+    found: Sequence[Known] | None = None,
+    typed: dict[str, str] | None = None,
+    faults: Sequence[str] = (),
+    done: Added | None = None,
+    removed: bool = False,
+    warnings: Sequence[str] = (),
+) -> web.Response:
+    """`found`: only these are shown, since somebody looked for `text`."""
+    ended, before = visit.field("ended") == "yes", visit.field("before")
+    more = False
+    if found is None:
+        at = bytes.fromhex(before) if len(before) == 32 else None
+        found = await visit.ask(payee_directory.listed, at, ROWS + 1, ended=ended)
+        more, found = len(found) > ROWS, found[:ROWS]
+    lacks_scope = not visit.identity.gateway and await visit.ask(payee_directory.has_gateway)
+    return visit.page(
+        "payees.html",
+        status=400 if faults else 200,
+        text=text,
+        payees=found,
+        next=found[-1].entry.id.hex() if more else "",
+        ended=ended,
+        typed=dict.fromkeys(FIELDS, "") | (typed or {}),
+        faults=faults[:FAULTS_SHOWN],
+        faults_more=max(0, len(faults) - FAULTS_SHOWN),
+        done=done,
+        removed=removed,
+        warnings=warnings,
+        may_change=bool(visit.identity.token) and not lacks_scope,
+    )

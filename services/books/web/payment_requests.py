@@ -1,0 +1,199 @@
+"""Payment requests on pages: one sees who asks, signed by his bank, and pays; another asks, and gets a text, a link and a QR code.
+
+A request comes in a form's body, never in an address, so no log has it. Each attempt's id follows from the request and the payer: two tabs sign
+the same id, and the ledger takes it once. Not here: signing and sending (`payment_form`), what a request holds (`wallet.core.payment_request`).
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from secrets import token_bytes
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries import asset_codes
+from tallystick.services.books.web.amount_input import amount_typed
+from tallystick.services.books.web.browser_signatures import form_said
+from tallystick.services.books.web.duplicate_check import next_attempt
+from tallystick.services.books.web.payment_form import (
+    ATTEMPTS_MAX,
+    NOTHING_LEFT,
+    PAYING,
+    VALID_MS,
+    Fault,
+    Wish,
+    offered,
+    seen_before,
+    sign_page,
+)
+from tallystick.services.books.web.request_context import Visit
+from tallystick.wallet.core import tx_builder
+from tallystick.wallet.core.payee_credential import Badge, check_badge
+from tallystick.wallet.core.payment_request import (
+    ENDED,
+    PaymentRequest,
+    amount_to_pay,
+    check_reference,
+    check_request,
+)
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import Denied, Unreachable
+
+DAYS_MAX: Final = 3_650
+DAY_S: Final = 86_400
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """Who asks for what, for a page."""
+
+    request: PaymentRequest
+    bank: str
+    amount: str
+    """Empty if it is the payer's to say."""
+
+
+async def show(visit: Visit) -> web.StreamResponse:
+    """Who asks for what; the payer says from which account."""
+    said = await form_said(visit)
+    return await _shown(visit, said.get("request", ""))
+
+
+async def prepare(visit: Visit) -> web.StreamResponse:
+    """The payment as it will be signed; the page of the payment, if it was made already."""
+    said = await form_said(visit)
+    text, payer = said.get("request", ""), said.get("payer", "").strip()
+    try:
+        terms = Terms.of(visit.pages.books.genesis).with_assets(await visit.ask(asset_codes))
+        asked = _read(visit, terms, text)
+        request, account = asked.request, parse_account(payer)
+        minor = amount_to_pay(request, _amount(terms, said, request.asset), terms.exponents)
+        # Of several payments, the form names one: its second click pays nothing.
+        named = bytes.fromhex(said.get("occasion", "")) if request.several else b""
+        ids = (request.attempt(account, number, named) for number in range(ATTEMPTS_MAX))
+        id_, made = await visit.ask(next_attempt, account, ids)
+        if made is not None:
+            return seen_before(made.place)
+        await _confirm(visit, request)
+        if visit.now_ms >= request.until_ms:
+            raise Refused(RejectReason.SETTLE_BY_PASSED, ENDED)
+        amount = terms.text(minor, request.asset)
+        transfer = tx_builder.transfer(
+            terms,
+            account=account,
+            creditor=request.payee,
+            amount=amount,
+            asset=request.asset,
+            id=id_,
+            now_ms=visit.now_ms,
+            valid_for_ms=min(VALID_MS, terms.max_validity_ms),
+            settle_by_ms=request.until_ms,
+            payload_root=request.commitment,
+        )
+    except (Refused, ValueError) as refused:
+        return await _shown(
+            visit, text, getattr(refused, "detail", "This form is not ours."), payer
+        )
+    wish = Wish(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
+    return sign_page(visit, terms, wish, transfer, asked)
+
+
+def _amount(terms: Terms, said: dict[str, str], asset: str) -> str | None:
+    """Return the form's amount as `1250.75`, however he has written it; None if he has left it empty."""
+    typed = said.get("amount", "").strip()
+    return amount_typed(typed, asset, terms.decimals(asset)) if typed else None
+
+
+async def _shown(visit: Visit, text: str, fault: str = "", payer: str = "") -> web.Response:
+    as_of, accounts, assets = await visit.ask(offered)
+    asked = None
+    if text:
+        try:
+            read = _read(visit, Terms.of(visit.pages.books.genesis).with_assets(assets), text)
+            await _confirm(visit, read.request)
+            asked = read
+        except Refused as refused:
+            fault = refused.detail
+    return visit.page(
+        "asked.html",
+        as_of,
+        400 if fault else 200,
+        asked=asked,
+        accounts=accounts,
+        payer=payer,
+        occasion=token_bytes(32).hex(),
+        fault=Fault(NOTHING_LEFT, fault) if fault else None,
+    )
+
+
+def _read(visit: Visit, terms: Terms, text: str) -> Asked:
+    """Return the request, or raise `Refused`. Nothing of it is shown or signed before `_confirm`."""
+    genesis = visit.pages.books.genesis
+    request = PaymentRequest.read(text)
+    bank = check_request(request, genesis, terms.chain, visit.now_ms).name
+    minor = request.amount_minor
+    return Asked(request, bank, terms.text(minor, request.asset) if minor else "")
+
+
+async def _confirm(visit: Visit, request: PaymentRequest) -> None:
+    """Raise `Refused` unless the payee's bank has signed the badge with its keys of today."""
+    try:
+        await visit.request.app[PAYING].check_badge(request.badge, visit.identity.token)
+    except (Unreachable, Denied) as error:
+        detail = f"Who asks cannot be checked now. {error.sentence}"
+        raise Refused(RejectReason.NOT_READY, detail) from None
+
+
+async def ask_form(visit: Visit) -> web.StreamResponse:
+    """What somebody asks for."""
+    return await _ask_page(visit, {})
+
+
+async def make(visit: Visit) -> web.StreamResponse:
+    """The request as a text, a link and a QR code. These books keep nothing of it."""
+    said = await form_said(visit)
+    try:
+        made = _made(visit, await visit.ask(asset_codes), said)
+        with suppress(Unreachable, Denied):  # whoever pays checks it anyway
+            await visit.request.app[PAYING].check_badge(made.badge, visit.identity.token)
+    except Refused as refused:
+        return await _ask_page(visit, said, refused.detail)
+    origin = f"https://{visit.request.host}"
+    return await _ask_page(visit, said, made=made, link=made.link(origin), picture=made.svg(origin))
+
+
+def _made(visit: Visit, assets: tuple[str, ...], said: dict[str, str]) -> PaymentRequest:
+    genesis = visit.pages.books.genesis
+    terms = Terms.of(genesis).with_assets(assets)
+    badge = Badge.read(said.get("badge", ""))
+    check_badge(badge, genesis, visit.now_ms)
+    days = said.get("days", "").strip()
+    if not (days.isascii() and days.isdecimal() and len(days) <= 5 and 1 <= int(days) <= DAYS_MAX):
+        raise Refused(RejectReason.BAD_FIELD, f"Say for how many days: 1 to {DAYS_MAX}.")
+    asset, now_s = terms.known_asset(said.get("asset", "")), visit.now_ms // 1_000
+    amount = _amount(terms, said, asset)
+    return PaymentRequest(
+        1,
+        terms.chain,
+        badge,
+        asset,
+        terms.minor(amount, asset) if amount else 0,
+        "several" in said,
+        now_s,
+        min(now_s + int(days) * DAY_S, badge.until_s),
+        token_bytes(16),
+        check_reference(said.get("reference", "").strip()),
+    )
+
+
+async def _ask_page(
+    visit: Visit, said: dict[str, str], fault: str = "", **made: object
+) -> web.Response:
+    as_of, _, assets = await visit.ask(offered)
+    made = {"made": None} | made
+    return visit.page(
+        "ask.html", as_of, 400 if fault else 200, said=said, assets=assets, fault=fault, **made
+    )

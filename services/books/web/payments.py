@@ -1,0 +1,130 @@
+"""All payments that somebody may see, and each of them on a page of its own."""
+
+from typing import Final, NamedTuple
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.proofs.receipts import Receipt, Status
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.services.books.api.dependencies import ask
+from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.fraud_views import Notice
+from tallystick.services.books.queries import (
+    WantedChanges,
+    allowance,
+    asset_codes,
+    decisions,
+    payment,
+    payments,
+)
+from tallystick.services.books.queries.fraud_alerts import notice_of
+from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX, refunds_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.receipt_redaction import may_have_receipt, receipt_for
+from tallystick.services.books.view_models import AsOf, KnownPayment, SignedChange, Usage
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.duplicate_check import BEFORE
+from tallystick.services.books.web.fraud_alerts import judges
+from tallystick.services.books.web.list_filters import filters_of
+from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.resubmissions import sequel_of
+
+CHANGE: Final = NUMBER_OF[Change]
+
+
+async def listed(visit: Visit) -> web.StreamResponse:
+    """The list with its filters, newest first."""
+    genesis = visit.pages.books.genesis
+    assets = await visit.ask(asset_codes)
+    filters = filters_of(visit.request.query, genesis, visit.pages.zone, assets)
+    page = await visit.ask(payments, filters.wanted)
+    return visit.page(
+        "payments.html",
+        page.as_of,
+        page=page,
+        filters=filters,
+        path="/payments",
+        genesis=genesis,
+    )
+
+
+async def receipt(visit: Visit) -> web.StreamResponse:
+    """The receipt as a file, which anybody can check without trusting us; for those who may have it."""
+    place = place_from(visit.request.match_info["place"])
+    found = await visit.ask(_receipt, place)
+    name = f'attachment; filename="receipt-{place}.json"'
+    return web.Response(
+        body=receipt_to_bytes(found),
+        content_type="application/json",
+        headers={hdrs.CONTENT_DISPOSITION: name},
+    )
+
+
+def _receipt(look: Look, viewer: Viewer, place: Place) -> Receipt:
+    return receipt_for(look, viewer, payment(look, viewer, place))
+
+
+class _Page(NamedTuple):
+    """A payment and what stands around it, from one state of the books."""
+
+    as_of: AsOf
+    payment: KnownPayment
+    changes: tuple[SignedChange, ...]
+    refunds: tuple[Place, ...]
+    still: Usage | None
+    notice: Notice | None
+    sequel: KnownPayment | None
+
+
+async def one(visit: Visit) -> web.StreamResponse:
+    """What became of a payment, what to do now, and then everything else about it. Whoever has just paid names his receipt's height as
+    `min_height`: a replica that lags would tell him that there is no such payment."""
+    place = place_from(visit.request.match_info["place"])
+
+    def work(look: Look) -> _Page:
+        found = payment(for_people(look), visit.viewer, place)
+        its = WantedChanges(before=Place(place.height, place.index + 1), limit=1)
+        lines = decisions(look, visit.viewer, its).lines if found.kind == CHANGE else ()
+        return _Page(
+            look.as_of,
+            found,
+            tuple(each for each in lines if each.place == place),
+            refunds_of(look, place),
+            _allowance(look, visit.viewer, found),
+            notice_of(look, visit.viewer, found),
+            sequel_of(for_people(look), visit.viewer, found.payer.account, found),
+        )
+
+    as_of, found, changes, refunds, still, notice, sequel = await ask(visit.request, work)
+    return visit.page(
+        "payment.html",
+        as_of,
+        payment=found,
+        changes=changes,
+        refunds=refunds,
+        refunds_max=REFUNDS_SHOWN_MAX,
+        still=still,
+        notice=notice,
+        judges=judges(visit),
+        sequel=sequel,
+        settled=found.status is Status.SETTLED,
+        before=BEFORE in visit.request.query,
+        has_ended=found.waited is not None and found.waited.ended is not None,
+        has_receipt=may_have_receipt(visit.viewer, found),
+        uetr=uetr_of(PaymentId(found.id)),
+    )
+
+
+def _allowance(look: Look, viewer: Viewer, found: KnownPayment) -> Usage | None:
+    """What the payer may still send, for whoever asks why his payment did not go through."""
+    payer = found.payer
+    if found.status is Status.SETTLED or found.asset is None or payer.participant is None:
+        return None
+    if not viewer.owns(payer.account, payer.participant):
+        return None
+    return allowance(look, viewer, payer.account, found.asset.code)

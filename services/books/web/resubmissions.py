@@ -1,0 +1,47 @@
+"""Finds the payment that was made in the place of one that failed, so that nobody who reads "rejected" pays a second time.
+
+Not here: how the ids of later attempts are made (`wallet.core.retry_ids`).
+"""
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries import payment
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import KnownPayment, Line
+from tallystick.services.books.visibility import Viewer
+from tallystick.wallet.core.retry_ids import ids_after
+
+_FAILED = (Status.REJECTED, Status.EXPIRED)
+
+
+def sequel_of(
+    look: Look, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
+) -> KnownPayment | None:
+    """Return the last attempt at a failed payment of a file, or the payment that had its id before; None if there is none that he may see."""
+    if failed.status not in _FAILED:
+        return None
+    holder = _under(look, viewer, payer, failed.id)
+    if holder is None:
+        return None
+    if holder.place != failed.place:  # else a later list has used the id again
+        is_first = failed.reason is RejectReason.ID_TAKEN and holder.place < failed.place
+        return holder if is_first else None
+    last = None
+    for id_ in ids_after(failed.reference or failed.id.hex(), PaymentId(failed.id)):
+        later = _under(look, viewer, payer, id_)
+        if later is None or later.place < failed.place:
+            break
+        last = later
+        if later.status not in _FAILED:
+            break
+    return last
+
+
+def _under(look: Look, viewer: Viewer, payer: bytes, id_: bytes) -> KnownPayment | None:
+    try:
+        found = payment(look, viewer, (payer, id_))
+    except Refused:
+        return None
+    return found if found.place.height <= look.as_of.height else None

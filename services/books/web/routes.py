@@ -1,0 +1,177 @@
+"""Puts the pages on the application that serves the interface, too. The one list of their addresses."""
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+from urllib.parse import quote
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.middleware import PAGES
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.books.web import (
+    account_detail,
+    account_list,
+    compliance,
+    downloads,
+    fraud_alerts,
+    hold_review,
+    limits_and_roles,
+    login,
+    oidc_routes,
+    payees,
+    payment_form,
+    payment_requests,
+    payments,
+    search,
+    statement_proofs,
+    supervision,
+    treasury,
+)
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.login_methods import SignIn
+from tallystick.services.books.web.oidc_login import IssuerSignIn
+from tallystick.services.books.web.payment_form import Paying
+from tallystick.services.books.web.request_context import (
+    SHARED,
+    Handler,
+    PageHandler,
+    Pages,
+    Visit,
+    for_members,
+    problem,
+)
+from tallystick.services.books.web.sessions import Sessions
+from tallystick.services.books.web.templating import HEADERS, Rendering
+
+
+async def first_screen(visit: Visit) -> web.StreamResponse:
+    """What somebody needs first, as his rights say."""
+    if visit.viewer.everything:
+        return await supervision.overview(visit)
+    return await treasury.overview(visit)
+
+
+_MEMBERS: Final[tuple[tuple[str, PageHandler], ...]] = (
+    ("/", first_screen),
+    ("/compliance", compliance.worklist),
+    ("/waiting/{digest}", hold_review.shown_case),
+    ("/rules", limits_and_roles.in_force),
+    ("/rules/file", downloads.changes_file),
+    ("/payments", payments.listed),
+    ("/payments/file", downloads.payments_file),
+    ("/payments/{place}", payments.one),
+    ("/payments/{place}/receipt", payments.receipt),
+    ("/payments/{place}/verdict", payments.one),  # where a form was sent when the session had ended
+    ("/accounts", account_list.listed),
+    ("/accounts/file", downloads.accounts_file),
+    ("/accounts/{account}", treasury.account),
+    ("/accounts/{account}/history", account_detail.history),
+    ("/accounts/{account}/statement", account_detail.statement),
+    ("/accounts/{account}/statement/file", account_detail.statement_file),
+    ("/accounts/{account}/statement/proofs", statement_proofs.shown),
+    ("/accounts/{account}/statement/proven", statement_proofs.file),
+    ("/payees", payees.listed),
+    ("/payees/find", payees.listed),  # where a form was sent when the session had ended
+    ("/payees/file", payees.listed),
+    ("/payees/remove", payees.listed),
+    ("/search", search.search),
+)
+
+
+def add_pages(
+    app: web.Application,
+    books: Books,
+    sign_in: SignIn,
+    secret: bytes,
+    time_zone: str = "UTC",
+    now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    pays: Paying | None = None,
+    issuers: IssuerSignIn | None = None,
+) -> None:
+    """Adds every page. `pays`: by whom payments leave that are signed here; None: nobody pays here. `issuers`: with whom people may sign in, beside a token. `secret`: seals sessions; the same for all servers behind one name, at least 16 bytes."""
+    sessions, zone = Sessions(secret), Zone(zone_of(time_zone))
+    rendering = Rendering(books.genesis, zone, sessions)
+    app[SHARED] = Pages(books, sign_in, sessions, rendering, zone, now_ms, issuers)
+    routes: list[tuple[str, str, Handler]] = [
+        (hdrs.METH_GET, path, for_members(handler)) for path, handler in _MEMBERS
+    ]
+    wish = "/accounts/{account}/statement/proofs"
+    routes += [
+        (hdrs.METH_POST, wish, for_members(statement_proofs.wished)),
+        (hdrs.METH_POST, "/payments/{place}/verdict", for_members(fraud_alerts.judge)),
+        (hdrs.METH_POST, "/payees", for_members(payees.add)),
+        (hdrs.METH_POST, "/payees/find", for_members(payees.find)),
+        (hdrs.METH_POST, "/payees/file", for_members(payees.take_file)),
+        (hdrs.METH_POST, "/payees/remove", for_members(payees.remove)),
+    ]
+    if pays is not None:
+        app[payment_form.PAYING] = pays
+        routes += [
+            (hdrs.METH_GET, "/pay", for_members(payment_form.form)),
+            (hdrs.METH_POST, "/pay", for_members(payment_form.prepare)),
+            (hdrs.METH_GET, "/pay/send", for_members(payment_form.form)),
+            (hdrs.METH_POST, "/pay/send", for_members(payment_form.send)),
+            (hdrs.METH_POST, "/waiting/{digest}", for_members(hold_review.prepare)),
+            (hdrs.METH_GET, "/waiting/{digest}/send", for_members(hold_review.shown_case)),
+            (hdrs.METH_POST, "/waiting/{digest}/send", for_members(hold_review.send)),
+            (hdrs.METH_GET, "/pay/request", for_members(payment_form.form)),
+            (hdrs.METH_POST, "/pay/request", for_members(payment_requests.show)),
+            (hdrs.METH_GET, "/pay/request/sign", for_members(payment_form.form)),
+            (hdrs.METH_POST, "/pay/request/sign", for_members(payment_requests.prepare)),
+            (hdrs.METH_GET, "/ask", for_members(payment_requests.ask_form)),
+            (hdrs.METH_POST, "/ask", for_members(payment_requests.make)),
+        ]
+    routes += [
+        (hdrs.METH_GET, "/sign-in", login.sign_in_page),
+        (hdrs.METH_POST, "/sign-in", login.sign_in),
+        (hdrs.METH_GET, "/sign-in/with/{name}", oidc_routes.begin),
+        (hdrs.METH_GET, "/sign-in/back", oidc_routes.arrive),
+        (hdrs.METH_POST, "/sign-out", login.sign_out),
+        (hdrs.METH_GET, "/static/{name}", rendering.statics.answer),
+    ]
+    routes += [
+        (hdrs.METH_HEAD, path, handler) for method, path, handler in routes if method == "GET"
+    ]
+    for method, path, handler in routes:
+        app.router.add_route(method, path, handler)
+    ours = frozenset((method, path) for method, path, _ in routes)
+    app.setdefault(PAGES, set()).update(ours)  # which the interface's own guard leaves to us
+    app.middlewares.append(_missing_pages)
+    app.on_response_prepare.append(partial(_set_headers, ours))
+
+
+@web.middleware
+async def _missing_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """A person who followed a wrong address gets a page; a program that asked the interface gets its own answer."""
+    try:
+        return await handler(request)
+    except web.HTTPNotFound:
+        page, _, fragment = request.path.partition("#")
+        if page == "/pay" and fragment:  # a mail program has percent-encoded the link's "#"
+            location = f"/pay#{quote(fragment, safe=':', errors='replace')}"
+            return web.Response(status=303, headers={**HEADERS, hdrs.LOCATION: location})
+        if "text/html" not in request.headers.get(hdrs.ACCEPT, "") or request.path.startswith(
+            "/v1/"
+        ):
+            raise
+        shared = request.app[SHARED]
+        identity = shared.sessions.of(request, shared.now_ms())
+        response = problem(request, RejectReason.NOT_FOUND, "", identity)
+        response.headers.update(HEADERS)
+        return response
+
+
+async def _set_headers(
+    ours: frozenset[tuple[str, str]], request: web.Request, response: web.StreamResponse
+) -> None:
+    """The headers of pages, whatever the rest of the application says of its answers."""
+    resource = request.match_info.route.resource
+    if resource is None or (request.method, resource.canonical) not in ours:
+        return
+    response.headers.update(HEADERS)
+    if resource.canonical != "/static/{name}":
+        response.headers[hdrs.CACHE_CONTROL] = "no-store"

@@ -1,0 +1,77 @@
+"""A statement that proves itself, for any period that is over: the file, and before it the page that has its proofs made."""
+
+import asyncio
+from dataclasses import dataclass
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.proofs.statement_file import statement_to_bytes
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.api.statement_proofs import PROVING
+from tallystick.services.books.historical_proofs.jobs import Wish, add_wish, wish_for
+from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.statement_proofs import has_proofs, past_heights, prove
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.sessions import FORM
+
+
+@dataclass(frozen=True, slots=True)
+class Proofs:
+    """How far the proofs of a period are."""
+
+    first: int
+    last: int
+    are_there: bool
+    wish: Wish | None
+
+
+async def shown(visit: Visit) -> web.StreamResponse:
+    """Whether the proofs are there, how far they are, or how to have them made."""
+    account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
+    as_of, proofs = await visit.ask(_proofs, account, period, visit)
+    path = f"/accounts/{account.hex()}/statement"
+    return visit.page("proofs.html", as_of, proofs=proofs, account=account, path=path, text=period)
+
+
+def _proofs(
+    look: Look, viewer: Viewer, account: bytes, period: str, visit: Visit
+) -> tuple[AsOf, Proofs]:
+    first, last = past_heights(look, period, visit.pages.zone.info)
+    there = has_proofs(look, viewer, account, first, last)
+    return look.as_of, Proofs(first, last, there, wish_for(look.connection, account, first, last))
+
+
+async def wished(visit: Visit) -> web.StreamResponse:
+    """Somebody wants the proofs."""
+    account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
+    said = await visit.request.post()
+    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), str(said.get("mark"))):
+        raise Refused(
+            RejectReason.FORBIDDEN, "This form was open for long, or did not come from this page."
+        )
+    _, proofs = await visit.ask(_proofs, account, period, visit)
+    await visit.ask(own_account, account)
+    database = visit.pages.books.database
+    wish = await database.keep(add_wish, account, proofs.first, proofs.last)
+    if wish.why:  # he has read it
+        await database.keep(add_wish, account, proofs.first, proofs.last)
+    return web.Response(status=303, headers={hdrs.LOCATION: visit.request.path_qs})
+
+
+async def file(visit: Visit) -> web.StreamResponse:
+    """The statement with its proofs."""
+    account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
+    _, proofs = await visit.ask(_proofs, account, period, visit)
+    with visit.request.app[PROVING].of(visit.viewer.name, 1):
+        found = await prove(visit.pages.books, visit.viewer, account, proofs.first, proofs.last)
+    name = f'attachment; filename="statement-{account.hex()[:12]}-{period}-proven.json"'
+    return web.Response(
+        body=await asyncio.to_thread(statement_to_bytes, found),
+        content_type="application/json",
+        headers={hdrs.CONTENT_DISPOSITION: name},
+    )

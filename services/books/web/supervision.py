@@ -1,0 +1,96 @@
+"""A supervisor's first screen: one sentence that says whether the network is well, then its members, the value paid, and the banks."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from tallystick.services.books.queries import (
+    alarms,
+    asset_codes,
+    flows,
+    members,
+    positions,
+    supplies,
+    throughput,
+)
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.sync.progress import progress
+from tallystick.services.books.view_models import (
+    Asset,
+    Flow,
+    MemberState,
+    OpenAlarm,
+    Position,
+    Quarter,
+    Supply,
+    VotingMember,
+)
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.formatting import Day, hours_of
+from tallystick.services.books.web.request_context import Visit
+
+
+@dataclass(frozen=True, slots=True)
+class Supervision:
+    """The whole screen, from one state of the books."""
+
+    members: tuple[VotingMember, ...]
+    """Members in trouble come first."""
+    alarms: tuple[OpenAlarm, ...]
+    agreed_height: int | None
+    """The newest block up to which balances were compared with the members' own and agreed; None: not yet."""
+    codes: tuple[str, ...]
+    asset: str
+    quarters: tuple[Quarter, ...]
+    hours: tuple[int, int]
+    """Of the chart: those in which something settled."""
+    flows: tuple[Flow, ...]
+    positions: Mapping[tuple[int, str], Position]
+    """What each bank holds in all, by bank and asset."""
+    supplies: tuple[Supply, ...]
+
+    @property
+    def up(self) -> int | None:
+        """How many members take part; None while not all of them were asked."""
+        if any(member.state is MemberState.UNKNOWN for member in self.members):
+            return None
+        return sum(member.is_up for member in self.members)
+
+    def total(self, asset: Asset) -> int:
+        """What all banks paid in an asset on this day."""
+        return sum(flow.out_minor for flow in self.flows if flow.asset == asset)
+
+
+async def overview(visit: Visit) -> web.StreamResponse:
+    """The network on a day: today, unless the address names another."""
+    day = visit.day
+    newest, screen = await visit.ask_of(day, supervision, day, visit.field("asset").upper())
+    return visit.page("supervision.html", newest, screen=screen, day=day)
+
+
+def supervision(look: Look, viewer: Viewer, day: Day, asset: str) -> Supervision:
+    """The screen. `asset`: whose value is charted; empty or unknown: the one with the most payments on this day."""
+    found, following = flows(look, viewer, day.from_ms, day.to_ms), progress(look.connection)
+    codes = asset_codes(look)
+    if asset not in codes:
+        asset = max(found, key=lambda flow: flow.payments).asset.code if found else ""
+    quarters = throughput(look, viewer, asset, day.from_ms, day.to_ms) if asset else ()
+    held = positions(look, viewer)
+    return Supervision(
+        codes=codes,
+        members=tuple(sorted(members(look, viewer), key=_well)),
+        alarms=alarms(look, viewer),
+        agreed_height=None if following is None else following.agreed_height,
+        asset=asset,
+        quarters=quarters,
+        hours=hours_of((each.time_ms for each in quarters), day),
+        flows=found,
+        positions={(each.participant, each.asset.code): each for each in held},
+        supplies=supplies(look, viewer, day.from_ms),
+    )
+
+
+def _well(member: VotingMember) -> tuple[bool, int]:
+    """Sort key: members in trouble come first."""
+    return member.is_up, member.answered_ms or 0

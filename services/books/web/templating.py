@@ -1,0 +1,235 @@
+"""Templates become answers: the whole page, or for a page that renews itself only the part that has changed.
+
+Decided here: what every template knows, the headers of every page, and how files are named so that browsers may keep them. Not here:
+what a page shows.
+"""
+
+import gzip
+from collections.abc import Mapping
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from aiohttp import hdrs, web
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from markupsafe import Markup
+
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.money import decimals_of, format_amount
+from tallystick.services.books.queries import rejection_advice
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.web import formatting
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.sessions import FORM, Identity, Sessions, browser_of, set_cookie
+from tallystick.wallet.core.change_description import SPAN, score, score_rule
+
+HERE: Final = Path(__file__).parent
+LATE_MS: Final = 10_000
+"""Books that are further behind say so: an idle network makes a block each second."""
+SEEN: Final = "Books-Seen"
+"""What a page that renews itself shows already; `busy` while its reader has his hands on it."""
+BUSY: Final = "busy"
+
+POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; img-src 'self'; connect-src 'self'; "
+    "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+HEADERS: Final[Mapping[str, str]] = {
+    "Content-Security-Policy": POLICY,
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Permissions-Policy": "camera=(), geolocation=(), microphone=(), payment=()",
+    "Referrer-Policy": "same-origin",
+    "Strict-Transport-Security": "max-age=31536000",
+    "X-Content-Type-Options": "nosniff",
+}
+STYLE: Final = "books.css"
+KINDS: Final[Mapping[str, str]] = {
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+    ".txt": "text/plain",
+    ".woff2": "font/woff2",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Tab:
+    """One of the pages that the head of each page leads to."""
+
+    path: str
+    name: str
+
+
+def span(rule: int) -> str:
+    """What the limit of an AML rule is about, such as `within 24 hours`."""
+    return SPAN.get(rule, f"by rule R{rule:02}")
+
+
+class _Decimals(dict[str, int]):
+    """Asset code → decimal places, also of assets that were added since genesis."""
+
+    def __missing__(self, code: str) -> int:
+        return decimals_of(code)
+
+
+class Statics:
+    """The files that pages load, each under an address that changes with its bytes."""
+
+    def __init__(self) -> None:
+        files = sorted((HERE / "static").iterdir())
+        self._files = {path.name: path.read_bytes() for path in files if path.suffix in KINDS}
+        self._marks = {name: sha256(data).hexdigest()[:12] for name, data in self._files.items()}
+        self._files[STYLE] = self._with_marks(self._files[STYLE])
+        self._packed = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
+
+    def _with_marks(self, style: bytes) -> bytes:
+        """Our style sheet, which names the fonts by their full addresses."""
+        for name in self._files:
+            if name.endswith(".woff2"):
+                style = style.replace(name.encode(), f"{name}?{self._marks[name]}".encode())
+        return style
+
+    def address(self, name: str) -> str:
+        return f"/static/{name}?{self._marks[name]}"
+
+    async def answer(self, request: web.Request) -> web.Response:
+        """A file, which a browser that asked by its full address need never ask for again."""
+        name = request.match_info["name"]
+        if name not in self._files:
+            raise web.HTTPNotFound
+        kept = request.query_string == self._marks[name]
+        headers = {
+            hdrs.CACHE_CONTROL: "public, max-age=31536000, immutable" if kept else "no-cache",
+            hdrs.VARY: hdrs.ACCEPT_ENCODING,
+        }
+        body, kind = self._files[name], Path(name).suffix
+        if kind != ".woff2" and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
+            body = self._packed[name]
+            headers[hdrs.CONTENT_ENCODING] = "gzip"
+        charset = None if kind == ".woff2" else "utf-8"
+        return web.Response(body=body, content_type=KINDS[kind], charset=charset, headers=headers)
+
+
+class Rendering:
+    """The templates of one network's pages."""
+
+    def __init__(self, genesis: Genesis, zone: Zone, sessions: Sessions) -> None:
+        self.statics = Statics()
+        self.sessions = sessions
+        self._environment = Environment(
+            loader=FileSystemLoader(HERE / "templates"),
+            autoescape=True,
+            undefined=StrictUndefined,
+            trim_blocks=True,
+            lstrip_blocks=True,
+            auto_reload=False,
+        )
+        self._zone = zone
+        self._environment.globals |= {
+            "network": genesis.name,
+            "exponents": _Decimals({asset.code: asset.exponent for asset in genesis.assets}),
+            "static": self.statics.address,
+            "zone_key": zone.info.key,
+            "when": zone.when,
+            "clock": zone.clock,
+            "iso": lambda ms: zone.at(ms).isoformat(timespec="milliseconds"),
+            "plain": format_amount,
+            "money": rejection_advice.money,
+            "percent": formatting.percent,
+            "share": formatting.share,
+            "period_name": formatting.period_name,
+            "kinds": formatting.KINDS,
+            "moved": formatting.moved,
+            "count": formatting.count,
+            "short": formatting.short,
+            "lasted": formatting.lasted,
+            "on_day": formatting.on_day,
+            "advice_for": rejection_advice.advice_for,
+            "score": score,
+            "score_rule": score_rule,
+            "span": span,
+            "finding_says": rejection_advice.finding_says,
+            "strongest": rejection_advice.strongest,
+        }
+
+    def page(
+        self,
+        request: web.Request,
+        name: str,
+        now_ms: int,
+        identity: Identity | None = None,
+        as_of: AsOf | None = None,
+        status: int = 200,
+        **values: object,
+    ) -> web.Response:
+        """A page of the template `name`. One that has a block `live` asks for news of itself, and gets the line about the height and what
+        has changed."""
+        template = self._environment.get_template(name)
+        browser = browser_of(request)
+        today = self._zone.day_of(now_ms)
+        has_news = as_of is not None and "live" in template.blocks
+        known = {
+            "identity": identity,
+            "tabs": () if identity is None else tabs_of(identity),
+            "here": "/" + request.path.split("/")[1],
+            "again": request.path_qs,
+            "sought": "",
+            "mark": self.sessions.form_mark(browser),
+            "zone_name": self._zone.name(now_ms),
+            "clock_or_day": self._clock_or_day(today.from_ms, today.to_ms),
+            "as_of": as_of,
+            "age_ms": 0 if as_of is None else max(0, now_ms - as_of.time_ms),
+            "late": as_of is not None and now_ms - as_of.time_ms > LATE_MS,
+            "poll": request.path_qs if has_news else None,
+            "seen": "",
+        } | values
+        if "live" in template.blocks:
+            live = "".join(template.blocks["live"](template.new_context(known)))
+            known |= {"live": Markup(live), "seen": sha256(live.encode()).hexdigest()[:16]}  # noqa: S704  # a template made it
+            if "HX-Request" in request.headers:
+                return _html(self._news(request, live, known), status)
+        response = _html(template.render(known), status)
+        if FORM not in request.cookies:
+            set_cookie(response, FORM, browser)
+        return response
+
+    def _news(self, request: web.Request, live: str, known: dict[str, object]) -> str:
+        """The line about the height, and the changed part unless its reader has it already or is busy with it."""
+        shown = request.headers.get(SEEN, "")
+        if shown == BUSY:
+            known["seen"] = ""
+        line = self._environment.get_template("as_of.html").render(known)
+        if shown in {BUSY, known["seen"]}:
+            return line
+        return f'{line}<div id="live" class="stack" hx-swap-oob="innerHTML">{live}</div>'
+
+    def _clock_or_day(self, from_ms: int, to_ms: int) -> object:
+        def written(ms: int) -> str:
+            if from_ms <= ms < to_ms:
+                return self._zone.clock(ms)
+            moment = self._zone.at(ms)
+            return f"{moment.day} {moment:%b, %H:%M}"
+
+        return written
+
+
+def tabs_of(identity: Identity) -> tuple[Tab, ...]:
+    """Where somebody may go, as `Viewer` alone says. The first is his first screen."""
+    viewer = identity.viewer
+    first: tuple[Tab, ...]
+    if viewer.everything:
+        first = (Tab("/", "Supervision"), Tab("/compliance", "Compliance"), Tab("/rules", "Rules"))
+    elif viewer.bank is not None:
+        first = (Tab("/", "Treasury"), Tab("/compliance", "Compliance"), Tab("/rules", "Rules"))
+    else:
+        first = (Tab("/", "Account"),)
+    pays = (Tab("/pay", "Pay"),) if identity.token else ()
+    has_directory = viewer.bank is not None and not viewer.everything
+    payees = (Tab("/payees", "Payees"),) if has_directory else ()
+    return (*first, Tab("/payments", "Payments"), Tab("/accounts", "Accounts"), *payees, *pays)
+
+
+def _html(text: str | Markup, status: int) -> web.Response:
+    return web.Response(text=text, status=status, content_type="text/html")

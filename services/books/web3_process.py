@@ -1,0 +1,110 @@
+"""`tallystick web3 run`: a process of its own that answers from the books' database. Any number of them may run."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.node.api.metrics import RequestMeters
+from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.middleware import Front
+from tallystick.server.http.version import release
+from tallystick.server.process.metrics import ProcessMetrics
+from tallystick.server.process.supervisor import Part, Supervisor, run_process
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import limits_of
+from tallystick.services.books.api.app import AGAIN, VOICE
+from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.bounds import CONNECTIONS_MAX
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.credentials import credentials_of
+from tallystick.services.books.database import Database
+from tallystick.services.books.ethereum import bounds
+from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.server import make_app
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+
+class DoorServer:
+    """The web3 server at its address."""
+
+    def __init__(
+        self, config: BooksConfig, source: Path, database: Database, host: str, port: int
+    ) -> None:
+        """`source`: the configuration's file. `OperationalError` names the file that cannot be used."""
+        try:
+            genesis = NetworkFile.load(config.network).genesis
+        except BadFile as error:
+            raise OperationalError(f"{source}: network: {error}") from None
+        registry, books = CollectorRegistry(), Books(database, genesis)
+        ProcessMetrics(registry)
+        chain = chain_of(genesis_hash(genesis))
+        self._credentials = credentials_of(config, source, chain, registry)
+        context = self._credentials.context(config.tls_certificate, config.tls_key)
+        limits = limits_of(config, source.parent, chain, registry=registry)
+        front = Front(
+            self._credentials.gate(config.metrics_open),
+            Quotas(
+                bounds.REQUESTS_PER_S_MAX, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases
+            ),
+            RequestMeters(registry),
+            self._credentials,
+            VOICE,
+        )
+        self._watch = Watch(books)
+        app = make_app(front, Answering(books, self._watch, release()), registry)
+        self._server = ApiServer(app, context, CONNECTIONS_MAX)
+        self._address = host, port
+        self._watching: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        self._watching = asyncio.create_task(self._credentials.watch())
+        await self._server.start(*self._address)
+
+    async def stop(self) -> None:
+        await self._server.stop()
+        await self._watch.close()
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.wait([self._watching])
+
+
+def run_door(
+    config: BooksConfig, source: Path, host: str, port: int, ready: Callable[[str], None]
+) -> int:
+    """Answer until SIGTERM. The exit code."""
+    configure_logging("web3", config.log_level)
+
+    async def build() -> Supervisor:
+        database = open_books(config, source)
+        server = DoorServer(config, source, database, host, port)
+        parts = [
+            Part("database", _nothing, database.close),
+            Part("server", server.start, server.stop),
+        ]
+        return Supervisor(parts, _never)
+
+    shown = f"[{host}]" if ":" in host else host
+    try:
+        return run_process(build, partial(ready, f"https://{shown}:{port}/"))
+    finally:
+        LOG.finish()
+
+
+async def _nothing() -> None:
+    """The database opens with its first use."""
+
+
+async def _never() -> str:
+    """Nothing here can halt: there is no vote to keep safe."""
+    await asyncio.Event().wait()
+    return ""

@@ -1,0 +1,326 @@
+"""Webhooks in the database: who is told of what, how far they have been told, what has not arrived and when it is tried again.
+
+Not here: who looks for what is due (`worker`), one attempt (`delivery`).
+"""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, insert, select, update
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import place_at, place_from
+from tallystick.services.books.store.encryption import HOUSE, WEBHOOK, holders, people_in, written
+from tallystick.services.books.store.tables import DELIVERIES, WEBHOOKS
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.webhooks.signatures import new_secret
+from tallystick.services.personal_data.vault import Vault
+
+EACH_MAX: Final = 16
+"""Webhooks of one principal."""
+WAITING_MAX: Final = 1_000
+"""Events of one webhook that wait to be sent again; beyond that it gets no new ones until some have arrived."""
+PAUSES_S: Final = (5, 60, 300, *(1_800,) * 144)
+"""Before the second attempt, the third and so on: three days in all. Then a person has to ask for it. None is longer than half an hour, since
+a receiver that was down for long gets nothing until the next attempt: new events wait as well once there are `WAITING_MAX`."""
+
+ACTIVE: Final = "active"
+PAUSED: Final = "paused"
+"""The receiver sent `Retry-After`. The column `held_ms` contains the end of the pause."""
+DISABLED: Final = "disabled"
+"""The receiver answered 410 Gone. Nothing is sent until the owner calls `send_again`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Webhook:
+    """One of them."""
+
+    number: int
+    url: str
+    secrets: tuple[str, ...]
+    """The present one first; all sign."""
+    viewer: Viewer
+    account: bytes | None
+    position: int
+    waiting: int = 0
+    given_up: int = 0
+    state: str = ACTIVE
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """An event that has not arrived."""
+
+    position: int
+    side: int
+    attempts: int
+    next_ms: int | None
+    """None: given up."""
+    why: str
+
+
+def add(
+    connection: Connection,
+    vault: Vault,
+    viewer: Viewer,
+    url: str,
+    account: bytes | None,
+    position: int,
+    now_ms: int,
+) -> Webhook:
+    """A new one that is told of what comes after `position`. `Refused(QUOTA_SPENT)` if its maker has too many."""
+    own = connection.execute(select(func.count()).where(_made_by(vault, viewer))).scalar_one()
+    if own >= EACH_MAX:
+        raise Refused(RejectReason.QUOTA_SPENT, f"at most {EACH_MAX} webhooks: remove one first")
+    secret = new_secret()
+    row = {
+        "url": url,
+        **sealed_columns(vault, written_viewer(viewer), (secret,)),
+        "maker": vault.tokens(written_viewer(viewer), WEBHOOK)[0],
+        "account": account,
+        "state": ACTIVE,
+        "position": position,
+        "made_ms": now_ms,
+        "held_ms": 0,
+    }
+    number = connection.execute(insert(WEBHOOKS).returning(WEBHOOKS.c.number), row).scalar_one()
+    return Webhook(number, url, (secret,), viewer, account, position)
+
+
+def of(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
+    """Those that this principal has made, with how much waits for each."""
+    rows = connection.execute(
+        select(WEBHOOKS).where(_made_by(vault, viewer)).order_by(WEBHOOKS.c.number)
+    ).all()
+    counts = connection.execute(
+        select(DELIVERIES.c.webhook, func.count(), func.count(DELIVERIES.c.next_ms))
+        .where(DELIVERIES.c.webhook.in_([row.number for row in rows]))
+        .group_by(DELIVERIES.c.webhook)
+    ).all()
+    waits = {number: (waiting, every - waiting) for number, every, waiting in counts}
+    found = []
+    for webhook in read(vault, rows):
+        waiting, given_up = waits.get(webhook.number, (0, 0))
+        found.append(replace(webhook, waiting=waiting, given_up=given_up))
+    return found
+
+
+def one(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
+    """One of this principal's, or `Refused(NOT_FOUND)`."""
+    for webhook in of(connection, vault, viewer):
+        if webhook.number == number:
+            return webhook
+    raise Refused(RejectReason.NOT_FOUND, "You have no webhook of this number.")
+
+
+def remove(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> None:
+    """End it, and what waits for it."""
+    one(connection, vault, viewer, number)
+    connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook == number))
+    connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number == number))
+
+
+def change_secret(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
+    """Sign with a new secret from now on, and with the present one as well until the next change."""
+    present = one(connection, vault, viewer, number)
+    secrets = new_secret(), present.secrets[0]
+    values = sealed_columns(vault, written_viewer(viewer), secrets)
+    connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(values))
+    return replace(present, secrets=secrets)
+
+
+def undelivered(
+    connection: Connection,
+    vault: Vault,
+    viewer: Viewer,
+    number: int,
+    most: int,
+    after: tuple[int, int] = (-1, 0),
+) -> list[Delivery]:
+    """Return undelivered events, oldest first. `after` is the (position, side) of the cursor."""
+    one(connection, vault, viewer, number)
+    rows = connection.execute(
+        select(DELIVERIES)
+        .where(
+            DELIVERIES.c.webhook == number,
+            DELIVERIES.c.position >= after[0],
+            (DELIVERIES.c.position > after[0]) | (DELIVERIES.c.side > after[1]),
+        )
+        .order_by(DELIVERIES.c.position, DELIVERIES.c.side)
+        .limit(most)
+    )
+    return [_delivery(row) for row in rows]
+
+
+def send_again(
+    connection: Connection, vault: Vault, viewer: Viewer, number: int, now_ms: int
+) -> int:
+    """Restart the retries of all undelivered events, and return their number. A paused or disabled
+    webhook becomes active."""
+    one(connection, vault, viewer, number)
+    stopped = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state != ACTIVE)
+    connection.execute(stopped.values(state=ACTIVE, held_ms=0))
+    statement = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
+    return connection.execute(statement.values(next_ms=now_ms, attempts=0)).rowcount
+
+
+# -- for whoever sends -------------------------------------------------------------------------------------------------
+
+
+def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> list[Webhook]:
+    """Webhooks that nobody cares for, taken until then."""
+    free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
+    taken = connection.execute(
+        update(WEBHOOKS).where(free).values(state=ACTIVE, held_ms=until_ms).returning(*WEBHOOKS.c)
+    )
+    return read(vault, taken.all())
+
+
+def let_go(connection: Connection, number: int) -> None:
+    """Another server may care for it at once."""
+    active = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
+    connection.execute(active.values(held_ms=0))
+
+
+def pause(connection: Connection, number: int, until_ms: int) -> None:
+    """Send neither retries nor new events before this time."""
+    webhook = update(WEBHOOKS).where(WEBHOOKS.c.number == number)
+    connection.execute(webhook.values(state=PAUSED, held_ms=until_ms))
+    early = update(DELIVERIES).where(
+        DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms < until_ms
+    )
+    connection.execute(early.values(next_ms=until_ms))
+
+
+def disable(connection: Connection, number: int) -> None:
+    """Stop all delivery. The position and the undelivered events are kept for `send_again`."""
+    connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(state=DISABLED))
+    pending = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
+    connection.execute(pending.values(next_ms=None))
+
+
+def due(connection: Connection, number: int, now_ms: int, most: int) -> list[Delivery]:
+    """What is to be sent again now."""
+    rows = connection.execute(
+        select(DELIVERIES)
+        .where(DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms <= now_ms)
+        .order_by(DELIVERIES.c.next_ms)
+        .limit(most)
+    )
+    return [_delivery(row) for row in rows]
+
+
+def given_up(connection: Connection) -> int:
+    """How many events of all webhooks nobody tries to send any more."""
+    lost = select(func.count()).where(DELIVERIES.c.next_ms.is_(None))
+    return connection.execute(lost).scalar_one()
+
+
+def has_room(connection: Connection, number: int) -> bool:
+    """Whether new events may be sent: not too many wait already."""
+    waiting = select(func.count()).where(
+        DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms.is_not(None)
+    )
+    return connection.execute(waiting).scalar_one() < WAITING_MAX
+
+
+def told(
+    connection: Connection,
+    number: int,
+    position: int | None,
+    arrived: Sequence[Delivery],
+    failed: Sequence[Delivery],
+    now_ms: int,
+) -> None:
+    """Keep how a round went. `position`: up to where new events have been sent, None for a round of old ones."""
+    for each in (*arrived, *failed):
+        connection.execute(
+            delete(DELIVERIES).where(
+                DELIVERIES.c.webhook == number,
+                DELIVERIES.c.position == each.position,
+                DELIVERIES.c.side == each.side,
+            )
+        )
+    exists = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == number)
+    if connection.execute(exists).first() is None:
+        return  # removed meanwhile
+    rows = [
+        {
+            "webhook": number,
+            "position": each.position,
+            "side": each.side,
+            "attempts": each.attempts + 1,
+            "next_ms": _next_ms(each.attempts, now_ms),
+            "why": each.why[:256],
+        }
+        for each in failed
+    ]
+    if rows:
+        connection.execute(insert(DELIVERIES), rows)
+    if position is not None:
+        connection.execute(
+            update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(position=position)
+        )
+
+
+def event_id(position: int, side: int) -> str:
+    """Return the `webhook-id` of an event, such as `48210-17-0`. Receivers deduplicate on it."""
+    return f"{place_at(position)}-{side}"
+
+
+def event_from(text: str) -> tuple[int, int]:
+    """Return the (position, side) of an event id. Raises `Refused(BAD_REQUEST)`."""
+    place, _, side = text.rpartition("-")
+    if side not in ("0", "1") or "-" not in place:
+        raise Refused(RejectReason.BAD_REQUEST, "after must be an event id, such as 48210-17-0.")
+    return place_from(place).position, int(side)
+
+
+def _next_ms(attempts: int, now_ms: int) -> int | None:
+    return now_ms + 1_000 * PAUSES_S[attempts] if attempts < len(PAUSES_S) else None
+
+
+def sealed_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
+    """The columns `people` and `sealed` of whoever made a webhook, written as `written_viewer` does. A customer's go with him."""
+    accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
+    people = holders(vault, accounts) or [vault.person(HOUSE)]
+    sealed = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK)
+    return {"people": written(people), "sealed": sealed}
+
+
+def _made_by(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
+    return WEBHOOKS.c.maker.in_(vault.tokens(written_viewer(viewer), WEBHOOK))
+
+
+def written_viewer(viewer: Viewer) -> str:
+    """One text for each viewer."""
+    return json.dumps(
+        [
+            viewer.name,
+            viewer.everything,
+            viewer.participant,
+            sorted(each.hex() for each in viewer.accounts),
+        ]
+    )
+
+
+def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
+    """Without those whose makers have been erased."""
+    opened = vault.open_many((people_in(row.people), row.sealed, WEBHOOK) for row in rows)
+    return [_webhook(row, said) for row, said in zip(rows, opened, strict=True) if said is not None]
+
+
+def _webhook(row: Row[Any], said: bytes) -> Webhook:
+    viewer, *secrets = json.loads(said)
+    name, everything, participant, accounts = json.loads(viewer)
+    maker = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
+    return Webhook(
+        row.number, row.url, tuple(secrets), maker, row.account, row.position, state=row.state
+    )
+
+
+def _delivery(row: Row[tuple[object, ...]]) -> Delivery:
+    return Delivery(row.position, row.side, row.attempts, row.next_ms, row.why)

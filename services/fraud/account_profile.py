@@ -1,0 +1,172 @@
+"""The history of one account in one asset: hourly and daily totals, recent payments, and
+counterparties.
+
+Every collection is bounded; a typical synthetic account takes 7 kB of memory. All times are block
+times. The 24-hour window has 25 buckets and the 30-day window has 31, so that nothing expires
+early. `services.fraud.features` compares payments with this history.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+
+HOURS: Final = 25
+DAYS: Final = 31
+LAST_MAX: Final = 32
+"""Number of recent payments stored individually. Counts derived from them saturate at this
+value.
+"""
+KNOWN_MAX: Final = 256
+"""Maximum number of payees, and of payers, stored per account. The longest inactive is evicted
+first.
+"""
+SUM_MAX: Final = 2**63 - 1
+"""Turnover totals saturate at this value, because the asset's supply does not bound them."""
+
+Known = dict[bytes, tuple[int, int]]
+"""Maps each counterparty to the times of the first and last payment, with the most recent
+counterparty last.
+"""
+
+
+class Bucket(Struct, array_like=True, gc=False):
+    """An account's totals for one hour or one day."""
+
+    sent: int = 0
+    """Number of payments ordered, whatever their outcome."""
+    refused: int = 0
+    moved: int = 0
+    """Number of payments that debited the account."""
+    new_payees: int = 0
+    out_minor: int = 0
+    in_minor: int = 0
+    greatest_minor: int = 0
+    """The largest settled payment."""
+
+
+class Sent(Struct, array_like=True, frozen=True, gc=False):
+    """One outgoing payment of an account."""
+
+    time_ms: int
+    amount_minor: int
+    is_new_payee: bool
+    is_just_below: bool
+    """Whether the amount was at or just below the per-payment limit."""
+
+
+class Past(Struct, array_like=True, gc=False):
+    """The payment history of one account in one asset."""
+
+    first_ms: int
+    last_ms: int
+    last_sent_ms: int = 0
+    """Time of the last outgoing payment, or 0 if there was none."""
+    last_got_ms: int = 0
+    """Time of the last incoming payment, or 0 if there was none."""
+    hours: dict[int, Bucket] = field(default_factory=dict)
+    days: dict[int, Bucket] = field(default_factory=dict)
+    sent: list[Sent] = field(default_factory=list)
+    payees: Known = field(default_factory=dict)
+    payers: Known = field(default_factory=dict)
+
+    def copy(self) -> "Past":
+        """Return a copy that can be modified independently."""
+        return replace(
+            self,
+            hours={hour: replace(bucket) for hour, bucket in self.hours.items()},
+            days={day: replace(bucket) for day, bucket in self.days.items()},
+            sent=list(self.sent),
+            payees=dict(self.payees),
+            payers=dict(self.payers),
+        )
+
+    def buckets_at(self, time_ms: int) -> tuple[Bucket, Bucket]:
+        """Return the mutable hourly and daily buckets for `time_ms`, and drop buckets that have
+        left their window.
+        """
+        return (
+            _bucket(self.hours, time_ms // HOUR_MS, HOURS),
+            _bucket(self.days, time_ms // DAY_MS, DAYS),
+        )
+
+    def day_before(self, time_ms: int) -> Bucket:
+        """Return the totals for the last 24 hours."""
+        now = time_ms // HOUR_MS
+        return _sum(bucket for hour, bucket in self.hours.items() if hour > now - HOURS)
+
+    def month_before(self, time_ms: int) -> Bucket:
+        """Return the totals for the 30 days before today, as a baseline that current activity does
+        not affect.
+        """
+        today = time_ms // DAY_MS
+        return _sum(bucket for day, bucket in self.days.items() if today - DAYS < day < today)
+
+    def remember_sent(self, sent: Sent) -> None:
+        """Add a payment to the list of recent payments, dropping the oldest if the list is full."""
+        self.sent.append(sent)
+        if len(self.sent) > LAST_MAX:
+            del self.sent[0]
+
+
+def meet(known: Known, account: bytes, time_ms: int) -> bool:
+    """Record a payment with a counterparty, and return whether the counterparty is new."""
+    before = known.pop(account, None)
+    known[account] = (time_ms if before is None else before[0], time_ms)
+    if len(known) > KNOWN_MAX:
+        del known[next(iter(known))]
+    return before is None
+
+
+def met_since(known: Known, since_ms: int) -> int:
+    """Return the number of counterparties that were active after `since_ms`."""
+    if known and next(iter(known.values()))[1] > since_ms:  # fast path for a busy account
+        return len(known)
+    met = 0
+    for _, last_ms in reversed(known.values()):
+        if last_ms <= since_ms:
+            break
+        met += 1
+    return met
+
+
+def new_since(known: Known, since_ms: int, first_seen_ms: int) -> int:
+    """Return the number of counterparties first seen after `since_ms`. `first_seen_ms` is when the
+    account itself was first seen.
+    """
+    if first_seen_ms > since_ms:  # the account is so new that all of them are new
+        return len(known)
+    new = 0
+    for first_ms, last_ms in reversed(known.values()):
+        if last_ms <= since_ms:
+            break
+        new += first_ms > since_ms
+    return new
+
+
+def _bucket(ring: dict[int, Bucket], number: int, size: int) -> Bucket:
+    found = ring.get(number)
+    if found is None:
+        found = ring[number] = Bucket()
+        while next(iter(ring)) <= number - size:
+            del ring[next(iter(ring))]
+    return found
+
+
+def _sum(buckets: Iterable[Bucket]) -> Bucket:
+    sent = refused = moved = new_payees = out_minor = in_minor = greatest_minor = 0
+    for each in buckets:
+        sent += each.sent
+        refused += each.refused
+        moved += each.moved
+        new_payees += each.new_payees
+        out_minor += each.out_minor
+        in_minor += each.in_minor
+        if each.greatest_minor > greatest_minor:  # max() is three times slower
+            greatest_minor = each.greatest_minor
+    out_minor, in_minor = min(out_minor, SUM_MAX), min(in_minor, SUM_MAX)
+    return Bucket(sent, refused, moved, new_payees, out_minor, in_minor, greatest_minor)

@@ -1,0 +1,90 @@
+"""Signs fraud scores as `Attest` transactions, which the payer's node submits before the payment.
+
+An attestation contains the payment's digest, the score in basis points and the model's digest, so
+it is not valid for any other payment. Repeated requests for a payment return the same bytes until
+the attestation expires.
+"""
+
+from collections import OrderedDict
+from typing import Final
+
+from msgspec import Struct
+
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, TxDigest
+from tallystick.network.wire.transactions import Subject
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.tables import id_end
+from tallystick.services.fraud.payment_record import Seen
+from tallystick.services.fraud.scorer import Scored
+from tallystick.wallet.core.approvals import Signer, signed_by
+from tallystick.wallet.core.hold_builder import attest
+from tallystick.wallet.core.tx_builder import Terms
+
+LASTS_MS: Final = 300_000
+"""How long a score is valid. A short lifetime prevents obtaining a score in the morning for a
+payment made at night.
+"""
+REMEMBERED_MAX: Final = 50_000
+"""Maximum number of recent attestations that are cached."""
+
+
+class _Said(Struct, gc=False):
+    digest: TxDigest
+    raw: bytes
+    until_ms: int
+    scored: Scored
+
+
+class Statements:
+    """Signs and caches score attestations with the fraud service's account and key."""
+
+    def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
+        hash_ = genesis_hash(genesis)
+        self._digester = Digester(Domain(chain_of(hash_), hash_))
+        self._terms = Terms.of(genesis)
+        self._account = account
+        self._signer = signer
+        self._said: OrderedDict[tuple[bytes, int], _Said] = OrderedDict()
+        """Cached attestations by payer and digest suffix, because the books database stores only
+        the suffix.
+        """
+        self.lasts_ms = min(LASTS_MS, self._terms.max_validity_ms // 2)
+
+    def said(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
+        """Return the cached attestation for a payment, or None if there is no valid one."""
+        found = self._said.get((payer, id_end(payment)))
+        if found is None or found.digest != payment:
+            return None
+        # An expiry far in the future came from a node with a wrong clock, and the ledger would
+        # reject it.
+        return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
+
+    def signed(self, payment: Seen) -> Scored | None:
+        """Return the score that was signed for a payment that has now been ordered, if it is still
+        cached.
+        """
+        found = self._said.get((payment.payer, payment.digest_end))
+        return None if found is None or found.until_ms < payment.time_ms else found.scored
+
+    def say(self, payment: TxDigest, scored: Scored) -> bytes:
+        """Sign and return a score attestation. Its validity starts at the scored payment's time, so
+        the local clock is irrelevant.
+        """
+        draft = attest(
+            self._terms,
+            account=self._account,
+            payment=payment,
+            subject=Subject.SCORE,
+            value=scored.score,
+            basis=scored.model.digest,
+            now_ms=scored.payment.time_ms,
+            valid_for_ms=self.lasts_ms,
+        )
+        raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
+        key = scored.payment.payer, id_end(payment)
+        self._said[key] = _Said(payment, raw, draft.valid_until_ms, scored)
+        if len(self._said) > REMEMBERED_MAX:
+            self._said.popitem(last=False)
+        return raw

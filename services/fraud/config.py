@@ -1,0 +1,150 @@
+"""Configuration of the fraud commands, loaded from `fraud.toml` into a frozen dataclass.
+
+Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
+"""
+
+import re
+from dataclasses import dataclass, field, fields
+from pathlib import Path
+from typing import Any, ClassVar, Final, Literal
+
+from pydantic import ConfigDict
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import document_in
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.service_settings import settings_from
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+KEY_BYTES: Final = 33
+_ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
+_KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
+_LISTEN: Final = re.compile(
+    r"(\[[0-9a-fA-F:.]+\]|[\w-]{1,63}(\.[\w-]{1,63})*):([0-9]{1,5})", re.ASCII
+)
+_PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
+
+
+@dataclass(frozen=True, slots=True)
+class FraudConfig:
+    """The settings in `fraud.toml`."""
+
+    __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
+
+    models: Path = Path("models")
+    """Directory that holds the models and the decision log."""
+    books: Path | None = None
+    """Path to books.toml, which identifies the books database and its network."""
+    account: str = ""
+    """The account that has the `score` role, as 40 hex digits. If empty, no scores are signed and
+    payments are scored only after they are ordered.
+    """
+    keystore: Path | None = None
+    """Keystore file with the key of `account`."""
+    password_file: Path | None = None
+    listen: str = "127.0.0.1:7692"
+    """Address that serves score requests, `/readyz` and `/metrics`. It has no TLS or
+    authentication, so any client that can reach it can request scores.
+    """
+    notice_from: int = 75
+    """Score, in percent, at or above which a payment raises a fraud alert. One in a thousand
+    legitimate payments reaches 75.
+    """
+    state: Path = Path("state/fraud.state")
+    """File in which the service saves account history, so that it does not have to read the whole
+    ledger at every start.
+    """
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+    trusted_until: str = ""
+    """The `last decision` hash that `fraud models` printed before a person left or changed their
+    key. Decisions up to that one remain valid.
+    """
+    people: dict[str, str] = field(default_factory=dict)
+    """The staff who may train and approve models. Maps each name to a public key, as printed by
+    `tallystick keys new`.
+    """
+
+    @property
+    def keys(self) -> dict[str, bytes]:
+        """The public keys in `people`, decoded to bytes."""
+        return {name: bytes.fromhex(key) for name, key in self.people.items()}
+
+
+_SETTINGS: Final = tuple(each.name for each in fields(FraudConfig))
+_WANTS: Final = {
+    "listen": 'must be a string such as "127.0.0.1:7692"',
+    "notice_from": "must be an integer percentage from 1 to 100, such as 75",
+}
+
+
+def load_config(path: Path) -> FraudConfig:
+    """Load and validate fraud.toml. Raise `OperationalError` listing every problem found."""
+    document = _plain(document_in(path))
+    people = document.get("people")
+    if below := [each for each in _SETTINGS if isinstance(people, dict) and each in people]:
+        raise OperationalError(
+            f"{path}: {', '.join(below)}: move these settings above the [people] section"
+        )
+    return settings_from(document, path, FraudConfig, _wrong, _WANTS)
+
+
+def open_ledger(config: FraudConfig) -> Books:
+    """Open the books database that fraud.toml refers to; the caller must close it. Raise
+    `OperationalError` if `books` is not set.
+    """
+    if config.books is None:
+        raise OperationalError("`books` is not set in fraud.toml, so there is no ledger to read")
+    try:
+        settings = load_books(config.books)
+    except OperationalError as error:
+        raise OperationalError(f"`books` in fraud.toml must be the path of books.toml: {error}") from None  # fmt: skip
+    try:
+        genesis = NetworkFile.load(settings.network).genesis
+    except BadFile as error:
+        raise OperationalError(f"{config.books}: network: {error}") from None
+    return Books(open_books(settings, config.books), genesis)
+
+
+def _plain(document: dict[str, Any]) -> dict[str, Any]:
+    """Normalize values that have several accepted spellings: "75 %" as in limits.toml, and hex with
+    a 0x prefix or in upper case.
+    """
+
+    def digits(text: object) -> object:
+        return text.strip().lower().removeprefix("0x") if isinstance(text, str) else text
+
+    found = document | {
+        name: digits(document[name]) for name in ("account", "trusted_until") if name in document
+    }
+    if isinstance(people := found.get("people"), dict):
+        found["people"] = {name: digits(key) for name, key in people.items()}
+    if percent := _PERCENT.fullmatch(str(found.get("notice_from"))):
+        found["notice_from"] = int(percent[1])
+    return found
+
+
+def _wrong(config: FraudConfig) -> list[str]:
+    """Return the configuration errors that type checking cannot detect."""
+    faults = [
+        f"people: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting with 02 or 03"
+        for name, key in config.people.items()
+        if not _KEY.fullmatch(key)
+    ]
+    if len(set(config.people.values())) < len(config.people):
+        faults.append(
+            "people: two names have the same key, which would let one person approve their "
+            "own model"
+        )
+    if len({bool(config.account), bool(config.keystore), bool(config.password_file)}) > 1:
+        faults.append("account, keystore and password_file must be set together")
+    if config.account and not _ACCOUNT.fullmatch(config.account):
+        faults.append("account: must be 40 hex digits")
+    if not 1 <= config.notice_from <= 100:
+        faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
+    listen = _LISTEN.fullmatch(config.listen)
+    if listen is None or int(listen[3]) > 65_535:
+        faults.append(f"listen: {config.listen!r} is not HOST:PORT, such as 127.0.0.1:7692")
+    return faults

@@ -1,0 +1,136 @@
+"""Detects drift: recent scores or feature distributions that differ from those of the model's
+training data.
+
+Drift never changes a model or a score. It tells the operator that the model should be retrained or
+rolled back.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+from msgspec import Struct
+from msgspec.structs import astuple
+
+from tallystick.services.books.store.fraud_tables import Drifted
+from tallystick.services.fraud.features import NAMES, Features
+
+LAST: Final = 2_000
+"""Number of recent payments that are compared with the training data."""
+LAST_MIN: Final = 1_000
+"""Minimum sample size for reporting drift. With fewer payments, one shop's busy morning would look
+like drift.
+"""
+ODD: Final = 5_000
+"""Score from which a payment is considered anomalous. One in a hundred legitimate payments reaches
+it.
+"""
+ODD_PER_MILLE_MAX: Final = 50
+"""Score drift threshold: five times the expected share of anomalous payments."""
+INDEX_MAX: Final = 100
+"""Feature drift threshold for the population stability index, in hundredths. The usual value of 25
+is meant for comparing whole months; a sample this small would reach it on every payday.
+"""
+
+WATCHED: Final = {
+    "sent_hour": "payments per payer per hour",
+    "sent_day": "payments per payer per day",
+    "refused_day": "rejected payments per payer per day",
+    "new_payees_day": "new payees per payer per day",
+    "amount_of_usual": "amount relative to the payer's average",
+    "amount_of_limit": "amount relative to the payer's limit",
+    "same_amount_day": "repeated amounts",
+    "just_below_day": "amounts just below the limit",
+    "payers_day": "accounts paying the payer per day",
+    "payee_new_payers_day": "new payers per payee per day",
+    "comes_back": "funds returning to their source",
+}
+"""The features monitored for drift, with their display names. Features that grow with account age
+or depend on the day of the month are excluded, because they would always drift.
+"""
+_PARTS: Final = (20, 40, 60, 80, 95)
+"""Percentiles that divide a feature's values into bins."""
+_SHARE_MIN: Final = 0.002
+"""Substitute for the share of an empty bin, to avoid taking the logarithm of zero."""
+
+
+class Shares(Struct, frozen=True, array_like=True):
+    """Histogram of one feature."""
+
+    edges: tuple[int, ...]
+    """Inclusive upper bounds of the bins, in ascending order. One more bin covers all larger
+    values.
+    """
+    counts: tuple[int, ...]
+
+
+Spread = dict[str, Shares]
+
+
+def spread_of(rows: Sequence[Features]) -> Spread:
+    """Return a histogram of each monitored feature. `rows` must not be empty."""
+    found = {}
+    for name, values in _columns(rows).items():
+        ranked = np.sort(values)
+        edges = tuple(sorted({int(ranked[len(ranked) * part // 100]) for part in _PARTS}))
+        found[name] = Shares(edges, _counted(values, edges))
+    return found
+
+
+def drifted(spread: Spread, rows: Sequence[Features]) -> tuple[Drifted, ...]:
+    """Return the features whose distribution in `rows` has drifted from `spread`, largest drift
+    first.
+    """
+    if not spread or len(rows) < LAST_MIN:
+        return ()
+    columns = _columns(rows)
+    found = [
+        Drifted(name, WATCHED[name], _index(then.counts, _counted(columns[name], then.edges)))
+        for name, then in spread.items()
+        if name in columns
+    ]
+    return tuple(sorted((each for each in found if each.index > INDEX_MAX), key=lambda each: -each.index))  # fmt: skip
+
+
+class Odd:
+    """Tracks the share of recent payments that a model scores as anomalous."""
+
+    def __init__(self) -> None:
+        self._last: deque[bool] = deque(maxlen=LAST)
+
+    def __len__(self) -> int:
+        return len(self._last)
+
+    def see(self, score: int) -> None:
+        """Record the score of one payment."""
+        self._last.append(score >= ODD)
+
+    @property
+    def per_mille(self) -> int:
+        """Anomalous payments per thousand. About 10 is normal; 0 while the sample is too small."""
+        return sum(self._last) * 1_000 // len(self) if len(self) >= LAST_MIN else 0
+
+    @property
+    def is_drift(self) -> bool:
+        """Whether the share of anomalous payments exceeds the drift threshold."""
+        return self.per_mille > ODD_PER_MILLE_MAX
+
+
+_Column = np.ndarray[tuple[int], np.dtype[np.int64]]
+
+
+def _columns(rows: Sequence[Features]) -> dict[str, _Column]:
+    table = np.array([astuple(row) for row in rows], dtype=np.int64)
+    return {name: table[:, NAMES.index(name)] for name in WATCHED}
+
+
+def _counted(values: _Column, edges: tuple[int, ...]) -> tuple[int, ...]:
+    parts = np.searchsorted(edges, values)
+    return tuple(int(each) for each in np.bincount(parts, minlength=len(edges) + 1))
+
+
+def _index(then: tuple[int, ...], now: tuple[int, ...]) -> int:
+    """Return the population stability index of two histograms, in hundredths."""
+    old, new = (np.maximum(np.array(each) / sum(each), _SHARE_MIN) for each in (then, now))
+    return round(100 * float(np.sum((new - old) * np.log(new / old))))

@@ -1,0 +1,115 @@
+"""Measures how well a ranking of payments detects fraud, and defines the baseline rankings: rules
+only, and amount only.
+
+Officers can review about 0.5 % of all payments (`ALERTS`). Precision is the share of these
+top-ranked payments that are fraudulent, and recall is the share of all fraud that they include.
+Each bank has its own alert budget (`services.fraud.evaluation_views`).
+
+The rule baseline uses rules that are common in the industry (`RULES`). Every ranking breaks ties by
+the larger amount, and then pseudo-randomly.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from heapq import nlargest
+from typing import Final
+from zlib import crc32
+
+from msgspec import Struct
+
+from tallystick.services.fraud.evaluation_views import View, supervisor
+from tallystick.services.fraud.features import Features
+from tallystick.services.fraud.training_examples import Example
+
+ALERTS: Final = 0.005
+"""The fraction of all payments that officers review."""
+
+
+class Figures(Struct, frozen=True):
+    """Precision and recall of a ranking, with the underlying counts."""
+
+    payments: int
+    fraud: int
+    alerts: int
+    found: int
+    """Number of alerts that are true positives."""
+    precision: int
+    """A rounded percentage, like `recall`."""
+    recall: int
+
+
+def figures_of(payments: int, fraud: int, alerts: int, found: int) -> Figures:
+    """Compute precision and recall from these counts."""
+    return Figures(payments, fraud, alerts, found, percent(found, alerts), percent(found, fraud))
+
+
+def percent(part: int, whole: int) -> int:
+    """Return `part` as a rounded percentage of `whole`, or 0 if `whole` is 0."""
+    return (part * 200 + whole) // (whole * 2) if whole else 0
+
+
+Rank = Callable[[Sequence[Features]], Sequence[int]]
+"""Maps features to an anomaly value for each payment. Only the order of the values matters."""
+
+Mark = tuple[int, int, int]
+"""A payment's sort key: its ranking value, its amount, and a pseudo-random tie-breaker."""
+
+
+def marks_of(examples: Sequence[Example], rank: Rank) -> list[Mark]:
+    """Return the sort key of each payment. Payments with higher keys are reviewed first."""
+    said = rank([each.features for each in examples])
+    return [
+        (odd, each.features.amount_of_limit, crc32(b"%d%b" % (each.time_ms, each.payer)))
+        for odd, each in zip(said, examples, strict=True)
+    ]
+
+
+def alerts_among(marks: Sequence[Mark], banks: Iterable[int]) -> list[int]:
+    """Return the indexes of the payments that raise alerts: each bank's highest-ranked payments,
+    and at least one per bank.
+    """
+    places: defaultdict[int, list[int]] = defaultdict(list)
+    for at, bank in enumerate(banks):
+        places[bank].append(at)
+    return [
+        at
+        for own in places.values()
+        for at in nlargest(max(1, round(len(own) * ALERTS)), own, key=marks.__getitem__)
+    ]
+
+
+def judged(examples: Sequence[Example], rank: Rank, view: View = supervisor) -> Figures:
+    """Return the precision and recall of a ranking on these examples."""
+    alerts = alerts_among(marks_of(examples, rank), (view(each.payer) for each in examples))
+    fraud = sum(each.is_fraud for each in examples)
+    return figures_of(
+        len(examples), fraud, len(alerts), sum(examples[at].is_fraud for at in alerts)
+    )
+
+
+RULES: Final[tuple[Callable[[Features], bool], ...]] = (
+    lambda seen: 0 < seen.sent_usual * 5 <= seen.sent_day * 100 and seen.sent_day >= 8,
+    lambda seen: seen.new_payees_hour >= 4 and seen.sent_usual < 300,
+    lambda seen: seen.just_below_day >= 3,
+    lambda seen: (
+        seen.payers_day >= 3 and 80 <= seen.passed_on <= 100 and seen.minutes_since_got <= 120
+    ),
+    lambda seen: seen.silent_days >= 30 and seen.amount_of_limit >= 50,
+    lambda seen: seen.payee_known_days < 0 and seen.amount_of_limit >= 50,
+)
+"""The baseline rules: a velocity spike, many new payees, structuring below the limit, pass-through
+of funds, a dormant account, and a large payment to a new payee. The thresholds are set so that
+shops and employers rarely trigger them.
+"""
+
+
+def by_rules(rows: Sequence[Features]) -> list[int]:
+    """Rank payments by the number of baseline rules that they trigger."""
+    return [sum(rule(row) for rule in RULES) for row in rows]
+
+
+def by_amount(rows: Sequence[Features]) -> list[int]:
+    """Rank payments by amount relative to the payer's limit. This baseline exposes a data generator
+    whose amounts leak the labels.
+    """
+    return [row.amount_of_limit for row in rows]

@@ -1,0 +1,51 @@
+"""Defines which payments are visible during evaluation: the supervisor sees all, and a bank sees
+those to and from its own accounts.
+
+A bank ranks only its own customers' payments, because it can hold only those. Every payment is
+therefore ranked exactly once in both views, and their results are comparable.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+from zlib import crc32
+
+from tallystick.services.fraud.features import Memory
+from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.training_examples import Example
+
+BANKS: Final = 4
+
+View = Callable[[bytes], int]
+"""Maps an account to the number of the party that sees its payments."""
+
+
+def supervisor(_: bytes) -> int:
+    """Assign every account to the same viewer, the supervisor."""
+    return 0
+
+
+def own_bank(account: bytes) -> int:
+    """Assign a synthetic account to a bank by hashing its id."""
+    return crc32(account) % BANKS
+
+
+VIEWS: Final[dict[str, View]] = {"supervisor": supervisor, "one bank of four": own_bank}
+
+
+def examples_seen(
+    days: Iterable[Labelled], view: View, is_wanted: Callable[[Labelled], bool]
+) -> Iterator[Example]:
+    """Yield an example for each payment that `is_wanted` selects, with features computed from what
+    the payer's viewer can see. Other payments only add to the history.
+    """
+    memories: defaultdict[int, Memory] = defaultdict(Memory)
+    for each in days:
+        payment = each.payment
+        ours, theirs = view(payment.payer), view(payment.payee)
+        if payment.went.is_new and is_wanted(each):
+            features = memories[ours].features(payment)
+            yield Example(payment.time_ms, payment.payer, features, each.pattern)
+        memories[ours].take(payment)
+        if theirs != ours:
+            memories[theirs].take(payment)

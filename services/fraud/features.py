@@ -1,0 +1,314 @@
+"""Computes integer features that compare a payment with the history of its payer and payee.
+
+Live scoring, training and replay share this implementation. Its only inputs are payments in ledger
+order and block times, so the same payments always yield the same features, regardless of batching
+or restarts (see `Memory.dump`).
+
+Amounts are compared with the account's own history and limit, never with a fixed sum. Features
+therefore mean the same in every asset, and a model cannot memorize amounts. Deciding what is
+suspicious is left to `services.fraud.models`.
+"""
+
+from collections import OrderedDict
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.services.fraud.account_profile import (
+    DAY_MS,
+    DAYS,
+    HOUR_MS,
+    SUM_MAX,
+    Past,
+    Sent,
+    meet,
+    met_since,
+    new_since,
+)
+from tallystick.services.fraud.payment_record import Seen, Went
+
+VERSION: Final = 1
+"""Version of the feature set. A model can be used only with the version that it was trained on."""
+
+UNKNOWN: Final = -1
+"""Feature value used when there is no history to compare with."""
+PERCENT_MAX: Final = 100_000
+"""Cap on percentage features: a ratio of 1,000 or more."""
+FORGOTTEN_MS: Final = 93 * DAY_MS
+"""An account that has been inactive for this long is treated as new."""
+PASTS_MAX: Final = 2_000_000
+"""Maximum number of (account, asset) histories in memory. The longest inactive is evicted first."""
+JUST_BELOW_PERCENT: Final = 90
+"""A payment of at least this percentage of the limit counts as "just below" the limit."""
+
+
+class Features(Struct, frozen=True, array_like=True, gc=False):
+    """The features of one payment. "Day" means the last 24 hours and "month" the 30 days before
+    today. The payment itself is excluded unless stated otherwise.
+    """
+
+    sent_hour: int
+    """Number of payments that the payer made in the last hour, capped at 32."""
+    sent_day: int
+    sent_usual: int
+    """The payer's payment rate in the previous month, in payments per 100 days."""
+    refused_day: int
+    payees_day: int
+    """Number of distinct payees in the last day."""
+    new_payees_hour: int
+    """Number of payments to new payees in the last hour, among the payer's last 32 payments."""
+    new_payees_day: int
+    new_payees_month: int
+    payee_known_days: int
+    """Days since the payer first paid this payee, or `UNKNOWN` for a new payee."""
+    amount_of_usual: int
+    """The amount as a percentage of the payer's average payment in the previous month."""
+    amount_of_greatest: int
+    """The amount as a percentage of the payer's largest payment in the previous month."""
+    amount_of_limit: int
+    """The amount as a percentage of the per-payment limit."""
+    just_below_day: int
+    """Number of payments just below the limit in the last day, among this one and the payer's last
+    32.
+    """
+    same_amount_day: int
+    """Number of payments of exactly this amount in the last day, among the payer's last 32."""
+    passed_on: int
+    """The payer's outflow in the last day, including this payment, as a percentage of inflow."""
+    minutes_since_got: int
+    """Minutes since the payer last received a payment, or `UNKNOWN` if they never have."""
+    payers_day: int
+    """Number of distinct accounts that paid the payer in the last day."""
+    payer_days: int
+    """Days since the payer's account was first seen."""
+    silent_days: int
+    """Days since the payer's last payment, or `UNKNOWN` if there was none."""
+    payee_payers_day: int
+    """Number of distinct accounts that paid the payee in the last day."""
+    payee_new_payers_day: int
+    payee_payees_day: int
+    payee_passed_on: int
+    """The payee's outflow in the last day as a percentage of inflow."""
+    payee_days: int
+    """Days since the payee's account was first seen, or `UNKNOWN` if it is new."""
+    comes_back: int
+    """1 if the payee has paid the payer in the last day, else 0."""
+
+
+NAMES: Final = Features.__struct_fields__
+
+
+class Memory:
+    """The payment history of all accounts, up to one ledger position."""
+
+    def __init__(self) -> None:
+        self.position = -1
+        """Position of the last recorded payment."""
+        self.time_ms = 0
+        self._pasts: OrderedDict[bytes, Past] = OrderedDict()
+        """Histories by account and asset, with the most recently active last."""
+
+    def __len__(self) -> int:
+        return len(self._pasts)
+
+    def features(self, payment: Seen) -> Features:
+        """Compute a payment's features from the history recorded so far. The payment does not have
+        to be ordered yet.
+        """
+        invariant(
+            payment.time_ms >= self.time_ms,
+            "payment is older than the last recorded payment",
+            now=payment.time_ms,
+            before=self.time_ms,
+        )
+        payer = self._past(payment.payer, payment)
+        payee = self._past(payment.payee, payment)
+        return _compare(payment, payer, payee)
+
+    def take(self, payment: Seen) -> None:
+        """Add a payment to the history. Payments must be added exactly once, in ledger order."""
+        invariant(
+            payment.position > self.position,
+            "payment was recorded twice or out of order",
+            now=payment.position,
+            before=self.position,
+        )
+        self.position, self.time_ms = payment.position, payment.time_ms
+        payer = self._touched(payment.payer, payment)
+        if payment.went.is_new:
+            _take_order(payment, payer)
+        if payment.went.moves_money:  # otherwise the payee may not even exist
+            _take_money(payment, payer, self._touched(payment.payee, payment))
+        self._forget()
+
+    def part(self, payment: Seen) -> "Memory":
+        """Return a copy of the payer's history, to which payments can be added without affecting
+        this object.
+        """
+        found = Memory()
+        found.position, found.time_ms = self.position, self.time_ms
+        past = self._past(payment.payer, payment)
+        if past is not None:
+            found._pasts[_key(payment.payer, payment)] = past.copy()
+        return found
+
+    def features_after(self, part: "Memory", payment: Seen) -> Features:
+        """Compute features like `features`, but take the payer's history from `part`."""
+        return _compare(
+            payment, part._past(payment.payer, payment), self._past(payment.payee, payment)
+        )
+
+    def forget_payee(self, payment: Seen) -> None:
+        """Drop the payee's history, so that a copy made by `part` holds only the payer."""
+        if payment.payee != payment.payer:
+            self._pasts.pop(_key(payment.payee, payment), None)
+
+    def dump(self) -> bytes:
+        """Serialize the history for `restored`."""
+        return _ENCODER.encode(_Dump(VERSION, self.position, self.time_ms, dict(self._pasts)))
+
+    @classmethod
+    def restored(cls, dumped: bytes) -> "Memory":
+        """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or has
+        another feature version; the caller must then reread the ledger.
+        """
+        try:
+            dump = _DECODER.decode(dumped)
+        except msgspec.DecodeError as error:
+            raise OperationalError(f"cannot decode the saved payment history ({error})") from None
+        if dump.version != VERSION:
+            raise OperationalError(
+                f"the saved payment history has feature version {dump.version}, but this "
+                f"release uses version {VERSION}"
+            )
+        memory = cls()
+        memory.position, memory.time_ms = dump.position, dump.time_ms
+        memory._pasts = OrderedDict(dump.pasts)
+        return memory
+
+    def _past(self, account: bytes, payment: Seen) -> Past | None:
+        found = self._pasts.get(_key(account, payment))
+        return None if found is None or payment.time_ms - found.last_ms > FORGOTTEN_MS else found
+
+    def _touched(self, account: bytes, payment: Seen) -> Past:
+        past = self._past(account, payment) or Past(payment.time_ms, payment.time_ms)
+        past.last_ms = payment.time_ms
+        key = _key(account, payment)
+        self._pasts[key] = past
+        self._pasts.move_to_end(key)
+        return past
+
+    def _forget(self) -> None:
+        """Evict histories that have expired or that exceed `PASTS_MAX`."""
+        while True:
+            key = next(iter(self._pasts))
+            is_old = self.time_ms - self._pasts[key].last_ms > FORGOTTEN_MS
+            if not is_old and len(self._pasts) <= PASTS_MAX:
+                return
+            del self._pasts[key]
+
+
+def _key(account: bytes, payment: Seen) -> bytes:
+    return account + payment.asset.encode()
+
+
+class _Dump(Struct, array_like=True):
+    version: int
+    position: int
+    time_ms: int
+    pasts: dict[bytes, Past]
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_DECODER: Final = msgspec.msgpack.Decoder(_Dump)
+
+
+def _take_order(payment: Seen, payer: Past) -> None:
+    """Record a payment attempt in the payer's history, whatever its outcome. The payee becomes
+    known only if the payment was not rejected.
+    """
+    hour, day = payer.buckets_at(payment.time_ms)
+    is_refused = payment.went is Went.REFUSED
+    is_new = (
+        payment.payee not in payer.payees
+        if is_refused
+        else meet(payer.payees, payment.payee, payment.time_ms)
+    )
+    for bucket in (hour, day):
+        bucket.sent += 1
+        bucket.refused += is_refused
+        bucket.new_payees += is_new
+    payer.last_sent_ms = payment.time_ms
+    payer.remember_sent(
+        Sent(payment.time_ms, payment.amount_minor, is_new, _is_just_below(payment))
+    )
+
+
+def _take_money(payment: Seen, payer: Past, payee: Past) -> None:
+    for bucket in payer.buckets_at(payment.time_ms):
+        bucket.moved += 1
+        bucket.out_minor = min(bucket.out_minor + payment.amount_minor, SUM_MAX)
+        bucket.greatest_minor = max(bucket.greatest_minor, payment.amount_minor)
+    for bucket in payee.buckets_at(payment.time_ms):
+        bucket.in_minor = min(bucket.in_minor + payment.amount_minor, SUM_MAX)
+    payee.last_got_ms = payment.time_ms
+    meet(payee.payers, payment.payer, payment.time_ms)
+
+
+_NONE: Final = Past(0, 0)
+"""Empty history for accounts that have never been seen. Must not be modified."""
+
+
+def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
+    now, amount = payment.time_ms, payment.amount_minor
+    own, theirs = payer or _NONE, payee or _NONE
+    day, month = own.day_before(now), own.month_before(now)
+    their_day = theirs.day_before(now)
+    last_day = [each for each in own.sent if each.time_ms > now - DAY_MS]
+    last_hour = [each for each in last_day if each.time_ms > now - HOUR_MS]
+    pair = own.payees.get(payment.payee)
+    back = own.payers.get(payment.payee)
+    known_days = min(DAYS - 1, _days(own.first_ms, now)) if payer else 0
+    return Features(
+        sent_hour=len(last_hour),
+        sent_day=day.sent,
+        sent_usual=month.sent * 100 // known_days if known_days else 0,
+        refused_day=day.refused,
+        payees_day=met_since(own.payees, now - DAY_MS),
+        new_payees_hour=sum(each.is_new_payee for each in last_hour),
+        new_payees_day=new_since(own.payees, now - DAY_MS, own.first_ms),
+        new_payees_month=month.new_payees,
+        payee_known_days=UNKNOWN if pair is None else _days(pair[0], now),
+        amount_of_usual=_percent(amount * month.moved, month.out_minor),
+        amount_of_greatest=_percent(amount, month.greatest_minor),
+        amount_of_limit=_percent(amount, payment.limit_minor),
+        just_below_day=sum(each.is_just_below for each in last_day) + _is_just_below(payment),
+        same_amount_day=sum(each.amount_minor == amount for each in last_day),
+        passed_on=_percent(day.out_minor + amount, day.in_minor),
+        minutes_since_got=(now - own.last_got_ms) // 60_000 if own.last_got_ms else UNKNOWN,
+        payers_day=met_since(own.payers, now - DAY_MS),
+        payer_days=_days(own.first_ms, now) if payer else UNKNOWN,
+        silent_days=_days(own.last_sent_ms, now) if own.last_sent_ms else UNKNOWN,
+        payee_payers_day=met_since(theirs.payers, now - DAY_MS),
+        payee_new_payers_day=new_since(theirs.payers, now - DAY_MS, theirs.first_ms),
+        payee_payees_day=met_since(theirs.payees, now - DAY_MS),
+        payee_passed_on=_percent(their_day.out_minor, their_day.in_minor),
+        payee_days=_days(theirs.first_ms, now) if payee else UNKNOWN,
+        comes_back=int(back is not None and back[1] > now - DAY_MS),
+    )
+
+
+def _is_just_below(payment: Seen) -> bool:
+    """Return whether the amount is at or slightly below the per-payment limit."""
+    limit, amount = payment.limit_minor, payment.amount_minor
+    return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT
+
+
+def _percent(part: int, whole: int) -> int:
+    return min(part * 100 // whole, PERCENT_MAX) if whole > 0 else UNKNOWN
+
+
+def _days(since_ms: int, now_ms: int) -> int:
+    return (now_ms - since_ms) // DAY_MS

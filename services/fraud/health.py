@@ -1,0 +1,59 @@
+"""Status of the fraud service, exposed through `/readyz` and Prometheus metrics."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from tallystick.services.books.store.fraud_tables import Health
+
+
+@dataclass(slots=True, eq=False)
+class Progress(Collector):
+    """The fraud service's readiness, progress and counters."""
+
+    waits: str = ""
+    """Why reading or writing is currently blocked, or empty if it is not."""
+    is_level: bool = False
+    """Whether the service has caught up with the books database at least once. Until then it has no
+    baseline for normal behaviour.
+    """
+    models_fault: str = ""
+    """Why the latest model decision could not be applied, or empty if it was."""
+    height: int = 0
+    lag_ms: int = 0
+    payments: int = 0
+    noticed: int = 0
+    answered: int = 0
+    health: Health | None = None
+
+    @property
+    def missing(self) -> list[str]:
+        """The reasons why the service is not ready."""
+        return [
+            each
+            for each in ("" if self.is_level else "still catching up with the ledger", self.waits)
+            if each
+        ]
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics for a Prometheus scrape."""
+        now = self.health or Health(0, "", False, 0, 0, False)
+        for name, value, says in (
+            ("ready", not self.missing, "1 while the service is following the books database and scoring payments."),
+            ("height", self.height, "Height up to which all payments have been processed."),
+            ("lag_seconds", self.lag_ms / 1_000, "Lag behind the latest block in the books database."),
+            ("odd_ratio", now.odd_per_mille / 1_000, "Fraction of recent payments that score 50 % or more; 0.01 is normal."),
+            ("shadow_odd_ratio", now.shadow_odd_per_mille / 1_000, "Fraction of recent payments that the shadow model scores at 50 % or more."),
+            ("score_drift", now.is_score_drift, "1 while the share of anomalous payments is far above normal."),
+            ("feature_drift", len(now.drifted), "Number of features whose distribution has drifted from the training data."),
+            ("models_fault", bool(self.models_fault), "1 while a model or a model decision fails verification."),
+        ):  # fmt: skip
+            yield GaugeMetricFamily(f"tallystick_fraud_{name}", says, float(value))
+        for name, value, says in (
+            ("payments", self.payments, "Payments processed."),
+            ("noticed", self.noticed, "Payments with a high score."),
+            ("answered", self.answered, "Scores signed before the payment was ordered."),
+        ):
+            yield CounterMetricFamily(f"tallystick_fraud_{name}", says, value)

@@ -1,0 +1,114 @@
+"""Stores each model in a content-addressed directory with its trees, evaluation results and model
+card.
+
+Changing any byte changes the model's name, so the modified model is not approved. Approvals are
+handled by `services.fraud.model_approval`.
+"""
+
+from collections.abc import Mapping
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.drift import Spread
+from tallystick.services.fraud.features import VERSION
+from tallystick.services.fraud.models.boosted_trees import TrainedTrees
+from tallystick.services.fraud.models.score_scale import Scale
+from tallystick.services.fraud.models.training import Trained
+
+TREES: Final = "trees.txt"
+ABOUT: Final = "about.json"
+FIGURES: Final = "figures.json"
+CARD: Final = "card.md"
+_FILES: Final = (ABOUT, CARD, FIGURES, TREES)
+BYTES_MAX: Final = 64 * 2**20
+"""Maximum size of one model file. A model with 300 small trees takes 0.2 MB."""
+_TAG: Final = Tag(b"tallystick/fraud-model-files")
+
+
+class About(Struct, frozen=True, forbid_unknown_fields=True):
+    """Model metadata: what is needed to use the trees, and the data that they were trained on."""
+
+    features: int
+    """The feature version that the model was trained on."""
+    scale: Scale
+    data: str
+    """SHA-256 of the training examples."""
+    source: str
+    """Human-readable description of the training data."""
+    payments: int
+    fraud: int
+    spread: Spread
+
+
+def save_model(models: Path, trained: Trained, source: str, figures: bytes, card: str) -> str:
+    """Write a model's directory and return its name. Identical models get the same directory."""
+    about = About(
+        VERSION,
+        trained.scale,
+        trained.data,
+        source,
+        trained.examples,
+        trained.fraud,
+        trained.spread,
+    )
+    files = {
+        ABOUT: msgspec.json.format(msgspec.json.encode(about)),
+        CARD: card.encode(),
+        FIGURES: figures,
+        TREES: trained.text.encode(),
+    }
+    name = name_of(files)
+    folder = models / name
+    folder.mkdir(parents=True, exist_ok=True)
+    for file, content in files.items():
+        write_output(folder / file, content)
+    return name
+
+
+def load_model(models: Path, name: str) -> TrainedTrees:
+    """Load the model called `name`. Raise `OperationalError` if files are missing or do not match
+    the digest in its name.
+    """
+    files = {file: _read(models / name / file) for file in _FILES}
+    if name_of(files) != name:
+        raise OperationalError(
+            f"{models / name}: the model has been modified; its files do not match the digest "
+            "in its name"
+        )
+    try:
+        about = msgspec.json.decode(files[ABOUT], type=About)
+        text = files[TREES].decode()
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise OperationalError(f"{models / name}: {error}") from None
+    if about.features != VERSION:
+        raise OperationalError(
+            f"{models / name} was trained on feature version {about.features}, but this "
+            f"release uses version {VERSION}; retrain the model"
+        )
+    return TrainedTrees(text, about.scale, bytes.fromhex(name), about.spread)
+
+
+def name_of(files: Mapping[str, bytes]) -> str:
+    """Return a model's name: the hex digest of all its files."""
+    parts = b"".join(
+        sha256(each.encode()).digest() + sha256(files[each]).digest() for each in sorted(files)
+    )
+    return _TAG.hash(parts).hex()
+
+
+def _read(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            content = file.read(BYTES_MAX + 1)
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    if len(content) > BYTES_MAX:
+        raise OperationalError(f"{path} exceeds the limit of {BYTES_MAX} bytes")
+    return content

@@ -1,0 +1,118 @@
+"""Trains a LightGBM model deterministically: the same examples produce a byte-identical model.
+
+Examples are split by time and by account. The trees are trained on one half of the accounts. Later
+payments of the other half calibrate the score scale and provide the reference feature
+distributions. Examples come from `services.fraud.training_examples`, and evaluation is in `services.fraud.evaluation`.
+"""
+
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any, Final
+
+import lightgbm
+import msgspec
+import numpy as np
+from msgspec import Struct
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.drift import Spread, spread_of
+from tallystick.services.fraud.features import NAMES
+from tallystick.services.fraud.models.boosted_trees import raws_of, table
+from tallystick.services.fraud.models.score_scale import Scale, scale_of
+from tallystick.services.fraud.training_examples import Example
+
+LEARN_PERCENT: Final = 75
+"""The earliest percentage of the examples that is used for training."""
+EXAMPLES_MIN: Final = 1_000
+FRAUD_MIN: Final = 20
+
+SETTINGS: Final[dict[str, Any]] = {
+    "objective": "binary",
+    "num_leaves": 8,
+    "learning_rate": 0.03,
+    "min_data_in_leaf": 40,
+    "feature_fraction": 0.7,
+    "lambda_l2": 20.0,
+    "deterministic": True,
+    "force_row_wise": True,
+    "num_threads": 1,
+    "seed": 1,
+    "verbosity": -1,
+}
+"""LightGBM parameters for many small trees with a low learning rate. Deeper trees overfit the
+training patterns and miss all others.
+"""
+ROUNDS: Final = 300
+
+
+class Trained(Struct, frozen=True):
+    """The result of training: the model, its calibration, and a summary of the training data."""
+
+    text: str
+    scale: Scale
+    data: str
+    """SHA-256 of all examples, in hex."""
+    examples: int
+    fraud: int
+    spread: Spread
+
+
+def train(examples: Sequence[Example]) -> Trained:
+    """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
+    data.
+    """
+    fraud = sum(each.is_fraud for each in examples)
+    if len(examples) < EXAMPLES_MIN or fraud < FRAUD_MIN:
+        raise OperationalError(
+            f"not enough training data: found {len(examples)} payments, {fraud} of them "
+            f"fraudulent; at least {EXAMPLES_MIN} payments and {FRAUD_MIN} fraudulent ones are "
+            "required"
+        )
+    times = sorted(each.time_ms for each in examples)
+    until_ms = times[len(times) * LEARN_PERCENT // 100]
+    learn = [
+        each
+        for each in examples
+        if each.is_judged or (each.time_ms < until_ms and not _is_kept(each))
+    ]
+    check = [
+        each
+        for each in examples
+        if not each.is_judged and each.time_ms >= until_ms and _is_kept(each)
+    ]
+    if not any(each.is_fraud for each in learn):
+        raise OperationalError(
+            "cannot train: the first three quarters of the payments contain no fraud"
+        )
+    text = lightgbm.train(SETTINGS, _dataset(learn), ROUNDS).model_to_string()
+    ordinary = [each.features for each in check if not each.is_fraud]
+    if not ordinary:
+        raise OperationalError(
+            "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
+        )
+    scale = scale_of(raws_of(lightgbm.Booster(model_str=text), ordinary))
+    return Trained(text, scale, digest_of(examples), len(examples), fraud, spread_of(ordinary))
+
+
+def digest_of(examples: Sequence[Example]) -> str:
+    """Return the SHA-256 of the examples, which identifies a model's training data."""
+    digest = sha256()
+    for each in examples:
+        digest.update(msgspec.msgpack.encode(each))
+    return digest.hexdigest()
+
+
+def _is_kept(example: Example) -> bool:
+    """Return whether the payer belongs to the half of the accounts that is held out from
+    training.
+    """
+    return bool(sha256(example.payer).digest()[0] & 1)
+
+
+def _dataset(examples: Sequence[Example]) -> lightgbm.Dataset:
+    return lightgbm.Dataset(
+        table([each.features for each in examples]),
+        np.array([each.is_fraud for each in examples], dtype=np.float64),
+        feature_name=list(NAMES),
+        params=SETTINGS,
+    )

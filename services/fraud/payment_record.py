@@ -1,0 +1,68 @@
+"""The payment record from which features are computed: accounts, amount, time and outcome. It
+contains no names, references or other personal data.
+"""
+
+from enum import IntEnum
+from typing import Final
+
+from msgspec import Struct
+
+NO_LIMIT: Final = 0
+
+
+class Went(IntEnum):
+    """A payment's outcome, as it affects the history of the two accounts."""
+
+    SETTLED = 1
+    """The payment was ordered and settled."""
+    WAITS = 2
+    """The payment was ordered and its final outcome is pending."""
+    REFUSED = 3
+    """The payment was ordered and rejected, by a rule or for insufficient funds."""
+    LET_GO = 4
+    """A previously pending payment was released and settled."""
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this is the payment's first outcome, rather than the resolution of a pending
+        one.
+        """
+        return self is not Went.LET_GO
+
+    @property
+    def moves_money(self) -> bool:
+        return self in (Went.SETTLED, Went.LET_GO)
+
+
+class Seen(Struct, frozen=True, array_like=True, gc=False):
+    """One payment outcome on the ledger, as input to the fraud features."""
+
+    position: int
+    """The ledger position, encoded as one integer (`services.books.cursor`)."""
+    time_ms: int
+    """The time of the payment's block."""
+    payer: bytes
+    payee: bytes
+    asset: str
+    amount_minor: int
+    went: Went
+    limit_minor: int = NO_LIMIT
+    """The payer's per-payment limit at that time (rule R01), or `NO_LIMIT`."""
+    bank: int = 0
+    """The payer's bank."""
+    digest_end: int = 0
+    """The last 8 bytes of the transaction digest, as stored in the books database. Used to
+    recognize a payment that was scored before it was ordered.
+    """
+
+
+class Labelled(Struct, frozen=True, gc=False):
+    """A payment with its fraud label."""
+
+    payment: Seen
+    pattern: str
+    """The fraud pattern, or empty if the payment is believed to be legitimate."""
+
+    @property
+    def is_fraud(self) -> bool:
+        return bool(self.pattern)

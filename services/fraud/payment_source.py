@@ -1,0 +1,182 @@
+"""Reads payments from the books database in ledger order, each with the limit that applied to it.
+This module never writes.
+"""
+
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from sqlalchemy import ColumnElement, func, select
+
+from tallystick.network.proofs.governance_records import Limit
+from tallystick.network.proofs.outcome_checks import UNAUTHORISED
+from tallystick.network.proofs.receipts import INTERIM, Cause, Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.services.books.cursor import INDEX_BITS, last_of
+from tallystick.services.books.queries.active_limits import limits_by_height
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.unknown_entries import is_known
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.fraud.payment_record import NO_LIMIT, Seen, Went
+
+BEFORE_ALL: Final = -1
+"""The position before the first payment."""
+
+_ISSUE: Final = NUMBER_OF[Issue]
+_STRANGERS: Final = [reason.number for reason in UNAUTHORISED]
+"""Rejection reasons for payments that the payer did not authorize. These are skipped, so that an
+attacker cannot alter another account's history.
+"""
+_SELF_TRANSFER: Final = RejectReason.SAME_ACCOUNT.number
+"""The ISO 20022 gateway records decisions as self-transfers. They are not attempts to pay."""
+_NO_ASSET: Final = RejectReason.UNKNOWN_ASSET.number
+"""Payments in an unknown asset stay excluded even if the asset is created later. Otherwise a replay
+would see more payments than the live service did.
+"""
+_CAP: Final = 1
+"""The number of rule R01, the per-payment limit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """A batch of payments in ledger order."""
+
+    payments: Sequence[Seen]
+    until: int
+    """The batch is complete up to this position."""
+    as_of: AsOf
+    """The latest block in the books database."""
+    caps: Mapping[tuple[str, int], int]
+    """The per-payment limits for the next block, by asset and tier."""
+    changed: int
+    """Position of the latest ledger change. When it advances, account tiers may have changed."""
+
+    @property
+    def is_level(self) -> bool:
+        """Whether the batch reaches the end of the latest block."""
+        return self.until >= last_of(self.as_of.height)
+
+
+def payments_after(look: Look, position: int, payments_max: int) -> Read:
+    """Return up to `payments_max` payments after `position`."""
+    payments, blocks = look.tables.payments, look.tables.blocks
+    payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
+    assets, rows, newest = look.tables.assets, payments.c, last_of(look.as_of.height)
+    found = look.connection.execute(
+        select(
+            rows.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
+            rows.amount_minor, rows.status, rows.cause, _tier_then(look, payer.c.number, payer.c.tier),
+            payer.c.participant, rows.digest_end,
+        )
+        .join_from(payments, blocks, blocks.c.height == height_in(rows.position))
+        .join(payer, payer.c.number == rows.payer)
+        .join(payee, payee.c.number == rows.payee)
+        .join(assets, assets.c.number == rows.asset)
+        .where(
+            rows.position > position,
+            rows.position <= newest,
+            rows.kind != _ISSUE,
+            is_known(payments),
+            rows.reason.not_in([*_STRANGERS, _NO_ASSET, _SELF_TRANSFER]),
+            payer.c.participant.is_not(None),
+            assets.c.exponent.is_not(None),
+        )
+        .order_by(rows.position)
+        .limit(payments_max)
+    ).all()  # fmt: skip
+    limits = _caps(limits_by_height(look))
+    read = []
+    for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *names in found:
+        went = _went(status, cause)
+        if went is not None:
+            limit = limits(place >> INDEX_BITS).get((code, tier), NO_LIMIT)
+            read.append(Seen(place, time_ms, payer_id, payee_id, code, amount, went, limit, *names))
+    until = newest if len(found) < payments_max else found[-1].position
+    changed = look.connection.scalar(select(func.max(look.tables.changes.c.position))) or 0
+    return Read(read, until, look.as_of, limits(look.as_of.height + 1), changed)
+
+
+def news_after(look: Look, position: int, payments_max: int) -> Read | None:
+    """Return the next payments like `payments_after`, or None, at a tenth of the cost, if there is
+    no new block.
+    """
+    is_all = position >= last_of(look.as_of.height)
+    return None if is_all else payments_after(look, position, payments_max)
+
+
+async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequence[Seen]]:
+    """Yield all payments in the books database, in batches of up to `payments_max`."""
+    until = BEFORE_ALL
+    while True:
+        read = await books.ask(payments_after, until, payments_max)
+        yield read.payments
+        if read.is_level:
+            return
+        until = read.until
+
+
+class Payer(NamedTuple):
+    """An account's current bank and tier."""
+
+    bank: int
+    tier: int
+
+
+def payers(look: Look, wanted: Collection[bytes]) -> dict[bytes, Payer]:
+    """Return the bank and tier of each account in `wanted` that exists in the books database."""
+    accounts = look.tables.accounts.c
+    rows = look.connection.execute(
+        select(accounts.account, accounts.participant, accounts.tier).where(
+            accounts.account.in_(wanted), accounts.participant.is_not(None)
+        )
+    )
+    return {each.account: Payer(each.participant, each.tier) for each in rows}
+
+
+def _tier_then(
+    look: Look, account: ColumnElement[int], tier: ColumnElement[int]
+) -> ColumnElement[int]:
+    """Return a SQL expression for the payer's tier at the time of the payment: the value before the
+    first later change.
+    """
+    tiers = look.tables.tiers.c
+    before = (
+        select(tiers.before)
+        .where(tiers.account == account, tiers.position > look.tables.payments.c.position)
+        .order_by(tiers.position)
+        .limit(1)
+        .correlate(look.tables.payments, account.table)
+        .scalar_subquery()
+    )
+    return func.coalesce(before, tier)
+
+
+def _caps(
+    limits_at: Callable[[int], tuple[Limit, ...]],
+) -> Callable[[int], dict[tuple[str, int], int]]:
+    """Return a function that maps a height to the per-payment limits by asset and tier."""
+
+    @lru_cache(maxsize=2)
+    def caps(height: int) -> dict[tuple[str, int], int]:
+        return {
+            (each.asset, each.tier): each.limit_minor
+            for each in limits_at(height)
+            if each.rule == _CAP
+        }
+
+    return caps
+
+
+def _went(status: int, cause: int) -> Went | None:
+    """Classify a payment outcome, or return None if it neither moved funds nor was a new payment
+    attempt.
+    """
+    if cause != Cause.TRANSACTION:
+        return Went.LET_GO if status == Status.SETTLED else None
+    if status == Status.SETTLED:
+        return Went.SETTLED
+    return Went.WAITS if status in INTERIM else Went.REFUSED

@@ -1,0 +1,92 @@
+"""Tracks payments that have been scored but have not yet reached the books service.
+
+The books service lags slightly behind the ledger. Without this module, five simultaneous payments
+would each be scored as the payer's first. A payer's earlier in-flight payments are therefore
+treated as settled. They are kept out of the main `Memory`, which depends only on the ledger.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.services.fraud.account_profile import LAST_MAX
+from tallystick.services.fraud.features import Features, Memory
+from tallystick.services.fraud.payment_record import Seen, Went
+
+PAYERS_MAX: Final = 20_000
+"""Maximum number of payers with in-flight payments. The least recently active payer is evicted
+first.
+"""
+
+
+@dataclass(slots=True)
+class _OnTheirWay:
+    """The in-flight payments of one payer in one asset."""
+
+    payments: list[Seen] = field(default_factory=list)
+    """The most recent `LAST_MAX` payments."""
+    part: Memory | None = None
+    """The payer's history including these payments, or None if it must be rebuilt."""
+
+
+class Ahead:
+    """Payments that nodes have submitted for scoring and that are not yet in the books database."""
+
+    def __init__(self, memory: Memory, lasts_ms: int) -> None:
+        """Create an empty tracker. `lasts_ms` is how long a score is valid; a payment that is not
+        ordered within that time is dropped.
+        """
+        self._memory = memory
+        self._lasts_ms = lasts_ms
+        self._payers: OrderedDict[tuple[bytes, str], _OnTheirWay] = OrderedDict()
+
+    def features(self, payment: Seen) -> Features:
+        """Return the features of a payment that is not yet ordered, and include it in the features
+        of the payer's later payments.
+        """
+        key = payment.payer, payment.asset
+        his = self._payers.setdefault(key, _OnTheirWay())
+        self._payers.move_to_end(key)
+        if len(self._payers) > PAYERS_MAX:
+            self._payers.popitem(last=False)
+        still = [
+            each
+            for each in his.payments
+            if abs(each.time_ms - payment.time_ms) <= self._lasts_ms  # node clocks may be wrong
+            and each.digest_end != payment.digest_end
+        ]
+        if len(still) < len(his.payments):
+            his.payments, his.part = still, None
+        if his.payments:
+            if his.part is None:
+                his.part = self._memory.part(payment)
+                for each in his.payments:
+                    _as_if_settled(his.part, each)
+            payment = replace(payment, time_ms=max(payment.time_ms, his.part.time_ms))
+            found = self._memory.features_after(his.part, payment)
+            _as_if_settled(his.part, payment)
+        else:
+            found = self._memory.features(payment)
+        his.payments = [*his.payments[1 - LAST_MAX :], payment]
+        return found
+
+    def ordered(self, payment: Seen) -> None:
+        """Stop tracking a payment that has reached `Memory`, and invalidate the cached history of
+        both its accounts.
+        """
+        if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
+            theirs.part = None
+        key = payment.payer, payment.asset
+        if (his := self._payers.get(key)) is not None:
+            his.part = None
+            his.payments = [each for each in his.payments if each.digest_end != payment.digest_end]
+            if not his.payments:
+                del self._payers[key]
+
+
+def _as_if_settled(part: Memory, payment: Seen) -> None:
+    time_ms = max(payment.time_ms, part.time_ms)
+    part.take(replace(payment, position=part.position + 1, time_ms=time_ms, went=Went.SETTLED))
+    part.forget_payee(payment)  # payee history is never read here and would pile up

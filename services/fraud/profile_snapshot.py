@@ -1,0 +1,52 @@
+"""Saves the fraud service's account history to a file, so that a restart does not have to read the
+whole ledger.
+
+The file is only a cache of data derived from the ledger. It is rebuilt if it is missing or corrupt,
+or belongs to another feature version or network.
+"""
+
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.scorer import Watch
+
+_CHECK_BYTES: Final = 32
+
+log = structlog.get_logger("fraud")
+
+
+def save(path: Path, network: bytes, watch: Watch) -> None:
+    """Write the state file, and log a warning on failure. `network` is the genesis hash."""
+    dumped = watch.dump()
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_output(path, sha256(network + dumped).digest() + dumped, private=True)
+    except OSError as error:
+        log.warning(
+            "the next start will read more of the ledger", file=str(path), why=error.strerror
+        )
+
+
+def saved(path: Path, network: bytes, until: int) -> Watch:
+    """Load the saved scoring state, or return an empty one if the file is unusable. State beyond
+    `until`, the last recorded position, is discarded because it would skip payments.
+    """
+    try:
+        content = path.read_bytes()
+        check, dumped = content[:_CHECK_BYTES], content[_CHECK_BYTES:]
+        if sha256(network + dumped).digest() != check:
+            raise OperationalError("the state file is corrupt or belongs to another network")
+        found = Watch.restored(dumped)
+        if found.memory.position > until:
+            raise OperationalError("the state file is ahead of the books database")
+    except FileNotFoundError:
+        return Watch()
+    except (OSError, OperationalError) as error:
+        log.warning("the ledger is read from its beginning", file=str(path), why=str(error))
+        return Watch()
+    return found

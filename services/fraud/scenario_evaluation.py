@@ -1,0 +1,154 @@
+"""Evaluates rankings on fraud cases in synthetic towns that were not used for training.
+
+The data is split by account, because the towns differ from the training towns. It is also split by
+time: each town first runs for as long as a training town, and only the days after that are
+evaluated. To keep fraud rare, a town's cases are divided into rounds, each with all legitimate
+payments, a few cases, and its own alerts.
+
+This method does not cover legitimate payments that look anomalous only because of an earlier fraud
+case.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec import Struct
+
+from tallystick.services.fraud.evaluation import (
+    Figures,
+    Mark,
+    Rank,
+    alerts_among,
+    figures_of,
+    marks_of,
+)
+from tallystick.services.fraud.evaluation_views import VIEWS, View, examples_seen
+from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, SHOWN, Pattern
+from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
+from tallystick.services.fraud.synthetic.isolated_cases import Stage
+from tallystick.services.fraud.training_examples import Example
+
+MODEL: Final = "the model"
+RULES: Final = "rules alone"
+AMOUNT: Final = "the amount"
+TREES: Final = "half-space trees"
+
+GROUPS: Final[dict[str, Mapping[str, Pattern]]] = {
+    "shown in training": SHOWN,
+    "held back": HELD_BACK,
+    "written blind": UNSEEN,
+}
+
+DAYS_A_CASE: Final = 2_400
+"""Person-days per fraud case in a round, which makes about one payment in 200 fraudulent."""
+ROUNDS_A_PATTERN: Final = 2
+
+
+class Caught(Struct, frozen=True):
+    """How many cases of one fraud pattern a ranking detected."""
+
+    pattern: str
+    cases: int
+    noticed: int
+    """Number of cases with at least one payment among the alerts."""
+
+
+class Line(Struct, frozen=True):
+    """The evaluation result of one ranking, for one view and pattern group."""
+
+    view: str
+    """Whose view is evaluated: the supervisor's or one bank's."""
+    patterns: str
+    """A key of `GROUPS`."""
+    ranked_by: str
+    figures: Figures
+    """Totals over all rounds."""
+    caught: tuple[Caught, ...]
+
+
+@dataclass(slots=True)
+class _Tally:
+    """Running totals for one ranking and pattern group."""
+
+    payments: int = 0
+    fraud: int = 0
+    alerts: int = 0
+    found: int = 0
+    cases: Counter[str] = field(default_factory=Counter)
+    noticed: Counter[str] = field(default_factory=Counter)
+
+    def add_round(
+        self,
+        usual: tuple[list[Mark], list[int]],
+        cases: Sequence[list[Example]],
+        view: View,
+        rank: Rank,
+    ) -> None:
+        """Rank one round's fraud cases among the legitimate payments, and add the results to the
+        totals.
+        """
+        marks, banks = usual
+        fraud = [each for case in cases for each in case]
+        case_of = [number for number, case in enumerate(cases) for _ in case]
+        alerts = alerts_among(
+            marks + marks_of(fraud, rank), banks + [view(each.payer) for each in fraud]
+        )
+        found = [case_of[at - len(marks)] for at in alerts if at >= len(marks)]
+        self.payments += len(marks) + len(fraud)
+        self.fraud += len(fraud)
+        self.alerts += len(alerts)
+        self.found += len(found)
+        self.cases.update(case[0].pattern for case in cases)
+        self.noticed.update(cases[number][0].pattern for number in set(found))
+
+    def line(self, view: str, group: str, ranked_by: str) -> Line:
+        figures = figures_of(self.payments, self.fraud, self.alerts, self.found)
+        caught = (Caught(name, self.cases[name], self.noticed[name]) for name in GROUPS[group])
+        return Line(view, group, ranked_by, figures, tuple(caught))
+
+
+def tried(
+    towns: Iterable[str], days: int, people: int, rankings_in: Callable[[Stage], Mapping[str, Rank]]
+) -> list[Line]:
+    """Evaluate the rankings in the named towns, and return one result per view, pattern group and
+    ranking.
+    """
+    tallies: defaultdict[tuple[str, str, str], _Tally] = defaultdict(_Tally)
+    at_once = max(1, round(days * people / DAYS_A_CASE))
+    for town in towns:
+        stage = Stage(town, days, people)
+        rankings = rankings_in(stage)
+        played = {group: _played(stage, each, at_once) for group, each in GROUPS.items()}
+        for who, view in VIEWS.items():
+            life = _judged_life(stage, view)
+            banks = [view(each.payer) for each in life]
+            marks = {by: marks_of(life, rank) for by, rank in rankings.items()}
+            for group, ledgers in played.items():
+                cases = [
+                    list(examples_seen(each, view, lambda one: one.is_fraud)) for each in ledgers
+                ]
+                for first in range(0, len(cases), at_once):
+                    dealt = cases[first : first + at_once]
+                    for by, rank in rankings.items():
+                        tallies[who, group, by].add_round((marks[by], banks), dealt, view, rank)
+    return [tally.line(*key) for key, tally in tallies.items()]
+
+
+def _played(stage: Stage, patterns: Mapping[str, Pattern], at_once: int) -> list[list[Labelled]]:
+    """Generate cases from each pattern in turn, each merged with the legitimate payments of its
+    accounts.
+    """
+    return [
+        stage.around(stage.case(name, pattern, number))
+        for number in range(ROUNDS_A_PATTERN * at_once)
+        for name, pattern in patterns.items()
+    ]
+
+
+def _judged_life(stage: Stage, view: View) -> list[Example]:
+    """Return the legitimate payments of the evaluation period."""
+    from_ms = stage.judged_from_ms
+    return list(examples_seen(stage.life, view, lambda each: each.payment.time_ms >= from_ms))

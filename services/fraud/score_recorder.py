@@ -1,0 +1,178 @@
+"""Writes the fraud service's results to the books database: fraud alerts, score digests for replay,
+and service health.
+
+Alerts and the position up to which payments have been scored are written in one transaction. After
+a crash the service resumes from that position, so no alert is duplicated or missed.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+from sqlalchemy import Connection, delete, func, insert, select
+
+from tallystick.services.books.store.fraud_dispositions import has_tables
+from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
+from tallystick.services.fraud.account_profile import HOUR_MS
+from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.payment_source import BEFORE_ALL
+from tallystick.services.fraud.scorer import Scored
+
+STRETCH_MAX: Final = 100_000
+"""Maximum number of payments covered by one digest. This lets a replay narrow a mismatch down to a
+range of positions.
+"""
+HOURLY_MAX: Final = 20
+"""Maximum number of alerts per payer per hour, not counting held payments. More would give an
+officer no new information.
+"""
+_TOGETHER: Final = 500
+_ENCODER: Final = msgspec.msgpack.Encoder()
+
+
+class SetBack(Exception):
+    """Raised when the database has lost recorded scores, for example after a restore from backup or
+    a failover.
+    """
+
+
+class Stretch(Struct, frozen=True):
+    """The digest of the scores that one model gave to a range of payments; a row of
+    `fraud_tables.STRETCHES`.
+    """
+
+    after: int
+    until: int
+    model: bytes
+    payments: int
+    digest: bytes
+
+
+class Tally:
+    """Accumulates a digest of the features and scores from one model, starting after a given
+    position.
+    """
+
+    def __init__(self, after: int, model: bytes) -> None:
+        self.after = self.until = after
+        self.model = model
+        self.payments = 0
+        self._digest = sha256()
+
+    def add(self, scores: Iterable[Scored], until: int) -> None:
+        """Add scores to the digest and advance its end position to `until`."""
+        for each in scores:
+            self._digest.update(_ENCODER.encode((each.payment.position, each.features, each.score)))
+            self.payments += 1
+        self.until = until
+
+    def stretch(self) -> Stretch:
+        """Return the range and digest accumulated so far."""
+        return Stretch(self.after, self.until, self.model, self.payments, self._digest.digest())
+
+
+class Record:
+    """Alerts and score digests that have not yet been written to the database."""
+
+    def __init__(self, until: int, high_from: int) -> None:
+        """Create an empty buffer. Payments up to position `until` are already scored. `high_from`
+        is the alert threshold in basis points.
+        """
+        self.until = self.written_until = until
+        self.notices: list[dict[str, Any]] = []
+        self.stretches: dict[int, Stretch] = {}
+        self._unexplained: list[tuple[Seen, Scored]] = []
+        self._high_from = high_from
+        self._tally: Tally | None = None
+        self._hour = 0
+        self._in_hour = Counter[bytes]()
+
+    def count(self, scores: Sequence[Scored], model: bytes, until: int) -> None:
+        """Add the scores that `model` gave up to position `until` to the current digest."""
+        tally = self._tally
+        if tally is None or tally.model != model or tally.payments >= STRETCH_MAX:
+            tally = self._tally = Tally(self.until, model)
+        tally.add(scores, until)
+        self.until = until
+        self.stretches[tally.after] = tally.stretch()
+
+    def notice(self, payment: Seen, scored: Scored) -> bool:
+        """Queue an alert if the payment is held or its score is high. Return whether the score is
+        high.
+        """
+        is_high = scored.score >= self._high_from
+        if payment.went is Went.WAITS or (is_high and self._has_room(payment)):
+            self._unexplained.append((payment, scored))
+        return is_high
+
+    def explain(self) -> bool:
+        """Compute the reasons for one queued alert, which costs as much as ten scores. Return False
+        if none were left.
+        """
+        if not self._unexplained:
+            return False
+        payment, scored = self._unexplained.pop()
+        self.notices.append(
+            {
+                "position": payment.position,
+                "bank": payment.bank,
+                "score": scored.score,
+                "is_high": scored.score >= self._high_from,
+                "model": scored.model.digest,
+                "reasons": msgspec.json.encode(scored.reasons()),
+            }
+        )
+        return True
+
+    def written(self) -> None:
+        """Clear the buffer after a successful `write`."""
+        self.notices, self.stretches, self.written_until = [], {}, self.until
+
+    def _has_room(self, payment: Seen) -> bool:
+        if payment.time_ms // HOUR_MS != self._hour:
+            self._hour, self._in_hour = payment.time_ms // HOUR_MS, Counter()
+        self._in_hour[payment.payer] += 1
+        return self._in_hour[payment.payer] <= HOURLY_MAX
+
+
+def write(connection: Connection, record: Record, health: Health, now_ms: int) -> None:
+    """Write the buffered alerts, score digests and health. The write is idempotent, and existing
+    alerts are never changed because an officer may have read them.
+
+    Raises:
+        SetBack: Earlier results are missing from the database. Continuing would leave those
+            payments permanently without alerts.
+    """
+    if recorded_until(connection) < record.written_until:
+        raise SetBack
+    for at in range(0, len(record.notices), _TOGETHER):
+        some = {each["position"]: each for each in record.notices[at : at + _TOGETHER]}
+        known = select(NOTICES.c.position).where(NOTICES.c.position.in_(some))
+        for position in connection.scalars(known).all():
+            del some[position]
+        if some:
+            connection.execute(insert(NOTICES), list(some.values()))
+    for each in record.stretches.values():
+        connection.execute(delete(STRETCHES).where(STRETCHES.c.after == each.after))
+        connection.execute(insert(STRETCHES), msgspec.structs.asdict(each))
+    connection.execute(delete(HEALTH))
+    row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
+    connection.execute(insert(HEALTH), row)
+
+
+def recorded_until(connection: Connection) -> int:
+    """Return the position up to which scores have been recorded."""
+    found = connection.scalar(select(func.max(STRETCHES.c.until)))
+    return BEFORE_ALL if found is None else int(found)
+
+
+def stretches(connection: Connection) -> list[Stretch]:
+    """Return all recorded score digests in ledger order. Their ranges overlap if two services ran
+    at the same time.
+    """
+    if not has_tables(connection):
+        return []
+    return [Stretch(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip

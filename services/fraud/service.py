@@ -1,0 +1,178 @@
+"""Implements `tallystick fraud run`: assembles the fraud service and keeps the approved model
+active.
+
+The ledger keeps working without this process. Its AML rule determines what happens to a payment
+that has no score.
+"""
+
+import asyncio
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import structlog
+import uvloop
+from sqlalchemy import Connection
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.network.wire.ids import AccountId
+from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.process.supervisor import tune_collector
+from tallystick.services.books.database import write_once_up
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.fraud.attestations import Statements
+from tallystick.services.fraud.config import FraudConfig, open_ledger
+from tallystick.services.fraud.http import Door
+from tallystick.services.fraud.model_approval import Approvals
+from tallystick.services.fraud.models.boosted_trees import TrainedTrees
+from tallystick.services.fraud.models.model_store import load_model
+from tallystick.services.fraud.profile_snapshot import save, saved
+from tallystick.services.fraud.score_recorder import Record, SetBack, recorded_until
+from tallystick.services.fraud.score_requests import Answers
+from tallystick.services.fraud.stream_scorer import Stream
+from tallystick.wallet.core.approvals import Signer
+
+SWITCH_S: Final = 0.001
+"""Thread switch interval, which bounds how long a database thread can delay a score response.
+Python's default is 5 ms.
+"""
+GC_THRESHOLDS: Final = (700, 1, 5_000)
+"""Garbage collector thresholds for frequent small collections and rare full ones. With a node's
+thresholds, the service would pause for 40 to 130 ms every few seconds.
+"""
+HEED_S: Final = 1.0
+"""Polling interval for the model decision log."""
+_LEARNING: Final = "the online model"
+
+log = structlog.get_logger("fraud")
+
+
+def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> int:
+    """Run the fraud service until SIGTERM and return the exit code. `signer` is the key of the
+    account with the `score` role. `ready` is called with the listening address.
+    """
+    configure_logging("fraud", config.log_level)
+    sys.setswitchinterval(SWITCH_S)
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(_until_told(config, signer, ready))
+    finally:
+        LOG.finish()
+    return 0
+
+
+async def _until_told(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> None:  # fmt: skip
+    books = open_ledger(config)
+    living = asyncio.create_task(live(config, books, signer, ready))
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, living.cancel)
+    try:
+        with suppress(asyncio.CancelledError):
+            await living
+    finally:
+        await books.database.close()
+
+
+async def live(
+    config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
+) -> None:
+    """Score payments and serve requests until cancelled, then save the results and state. Raise
+    `OperationalError` if the service cannot start.
+    """
+    while True:
+        try:
+            await _from_the_record(config, books, signer, ready)
+        except* SetBack:
+            log.warning("the books' database has lost scores: these payments are scored again")
+
+
+async def _from_the_record(
+    config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
+) -> None:
+    """Run the service, resuming from the last position recorded in the database."""
+    network = genesis_hash(books.genesis)
+    until = await write_once_up(books.database, _begin, books.genesis)
+    watch = saved(config.state, network, until)
+    answers = None
+    if signer is not None:
+        statements = Statements(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
+        answers = Answers(books, watch, statements)
+    stream = Stream(books, watch, Record(until, config.notice_from * 100), answers)
+    approvals = Approvals(config.models, config.keys, config.trusted_until)
+    use_approved(config, approvals, stream)
+    door = Door(stream.progress, answers, config.listen)
+    try:
+        await door.start()
+        tune_collector(GC_THRESHOLDS)
+        ready(door.address)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(stream.follow())
+            tasks.create_task(_heed(config, approvals, stream))
+    except asyncio.CancelledError:
+        await door.stop()
+        with suppress(OperationalError, SetBack):  # the next start will rescore these payments
+            await stream.write()
+            save(config.state, network, watch)
+        raise
+    finally:
+        await door.stop()
+
+
+def _begin(connection: Connection, genesis: Genesis) -> int:
+    """Create any missing tables, so that the fraud service can start before the books service.
+    Return the position up to which payments have been scored.
+    """
+    begin_books(connection, genesis)
+    migrate(connection)
+    return recorded_until(connection)
+
+
+async def _heed(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
+    """Poll the decision log and switch models after an approval or a rollback."""
+    while True:
+        await asyncio.sleep(HEED_S)
+        try:
+            use_approved(config, approvals, stream)
+        except OperationalError as error:
+            _tell_fault(stream, str(error))
+
+
+def use_approved(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
+    """Switch the stream to the currently approved model and shadow model.
+
+    If the approved model or a decision has been tampered with, raise `OperationalError`. The
+    previous model then stays active, unless it was rolled back. A shadow model that has been
+    tampered with is skipped.
+    """
+    now, watch, fault = approvals.now(), stream.watch, ""
+    used = {each.digest.hex(): each for each in (watch.model, watch.shadow) if each is not None}
+
+    def loaded(name: str | None) -> TrainedTrees | None:
+        return None if name is None else used.get(name) or load_model(config.models, name)
+
+    try:
+        running = loaded(now.running)
+    except OperationalError:
+        if watch.model is not None and watch.digest.hex() not in now.approved:
+            watch.use(None, watch.shadow)
+            log.info("model", counts=_LEARNING)
+        raise
+    try:
+        shadow = loaded(now.shadow)
+    except OperationalError as error:
+        shadow, fault = None, str(error)
+    _tell_fault(stream, fault)
+    if running is not watch.model or shadow is not watch.shadow:
+        watch.use(running, shadow)
+        log.info("model", counts=now.running or _LEARNING, shadow=now.shadow)
+
+
+def _tell_fault(stream: Stream, fault: str) -> None:
+    if fault and fault != stream.progress.models_fault:
+        log.error("a model is not used", why=fault)
+    stream.progress.models_fault = fault

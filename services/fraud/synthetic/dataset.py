@@ -1,0 +1,79 @@
+"""Combines synthetic legitimate and fraudulent payments into ledger order. The same seed gives the
+same payments on every machine.
+
+Balances are not simulated. Instead, a small random share of payments is rejected for insufficient
+funds.
+"""
+
+from collections.abc import Iterable, Mapping
+from random import Random
+from typing import Final
+
+from tallystick.services.books.cursor import first_of
+from tallystick.services.fraud.payment_record import Labelled, Seen, Went
+from tallystick.services.fraud.synthetic.fraud_patterns import SHOWN, Pattern
+from tallystick.services.fraud.synthetic.normal_activity import ordinary
+from tallystick.services.fraud.synthetic.population import DAY_MS, Move, Town, built
+
+BEGIN_MS: Final = 1_798_761_600_000
+"""Start of the synthetic timeline, 2027-01-01, chosen not to overlap any real history."""
+BLOCK_MS: Final = 500
+NO_MONEY: Final = 0.004
+"""The fraction of payments that are rejected for insufficient funds."""
+
+
+def practice_days(
+    seed: int,
+    days: int = 30,
+    people: int = 600,
+    patterns: Mapping[str, Pattern] = SHOWN,
+    cases_a_day: float = 1.5,
+) -> list[Labelled]:
+    """Generate a synthetic town and return its payments in ledger order, with an average of
+    `cases_a_day` fraud cases per day.
+    """
+    dice = Random(seed)
+    town = built(dice, f"practice {seed}", people, days)
+    return days_in(dice, town, days, patterns, cases_a_day)
+
+
+def days_in(
+    dice: Random, town: Town, days: int, patterns: Mapping[str, Pattern], cases_a_day: float
+) -> list[Labelled]:
+    """Generate the payments of `town` in ledger order. If `patterns` is empty, there is no
+    fraud.
+    """
+    moves: list[tuple[Move, str]] = []
+    for day in range(days):
+        midnight_ms = BEGIN_MS + day * DAY_MS
+        moves += ((move, "") for move in ordinary(dice, town, day, midnight_ms))
+        for _ in range(int(cases_a_day + dice.random()) if patterns else 0):
+            name, begin_ms = dice.choice(list(patterns)), midnight_ms + dice.randrange(DAY_MS)
+            moves += ((move, name) for move in patterns[name](dice, town, begin_ms))
+    end_ms = BEGIN_MS + days * DAY_MS
+    return ordered(dice, town, (each for each in moves if each[0].time_ms < end_ms))
+
+
+def ordered(dice: Random, town: Town, moves: Iterable[tuple[Move, str]]) -> list[Labelled]:
+    """Convert payment attempts and their pattern labels into payments in ledger order."""
+    made = (
+        each for each in moves if each[0].payer != each[0].payee and each[0].time_ms >= BEGIN_MS
+    )
+    found: list[Labelled] = []
+    for move, pattern in sorted(made, key=lambda each: each[0].time_ms):
+        limit = town.limit(move.payer)
+        is_refused = move.amount_minor > limit or dice.random() < NO_MONEY
+        time_ms = move.time_ms // BLOCK_MS * BLOCK_MS
+        first = first_of((time_ms - BEGIN_MS) // BLOCK_MS + 1)
+        payment = Seen(
+            max(first, found[-1].payment.position + 1) if found else first,
+            time_ms,
+            move.payer,
+            move.payee,
+            "USD",
+            move.amount_minor,
+            Went.REFUSED if is_refused else Went.SETTLED,
+            limit,
+        )
+        found.append(Labelled(payment, pattern))
+    return found

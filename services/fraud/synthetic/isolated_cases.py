@@ -1,0 +1,66 @@
+"""A fraud-free synthetic town into which cases are injected one at a time, so that no case affects
+the history of another.
+
+A payment's features depend only on the payments of its two accounts. A case therefore needs only
+the legitimate payments of the accounts involved, and hundreds of cases cost about as much as one
+extra town.
+"""
+
+from collections import defaultdict
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, days_in, ordered
+from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
+from tallystick.services.fraud.synthetic.population import DAY_MS, built
+
+CASE_DAYS: Final = 5
+"""Duration of the longest cases. No case starts within this many days of the end."""
+
+
+class Stage:
+    """A synthetic town simulated for `2 * days` days: the first half provides history, and the
+    second is used for evaluation.
+    """
+
+    def __init__(self, name: str, days: int, people: int) -> None:
+        self._name = name
+        dice = Random(name)
+        self._town = built(dice, name, people, 2 * days)
+        self.life = days_in(dice, self._town, 2 * days, {}, 0)
+        """All legitimate payments, in ledger order."""
+        self.judged_from_ms = BEGIN_MS + days * DAY_MS
+        self._open_ms = max(1, days - CASE_DAYS) * DAY_MS
+        self._places: defaultdict[bytes, list[int]] = defaultdict(list)
+        for at, each in enumerate(self.life):
+            self._places[each.payment.payer].append(at)
+            self._places[each.payment.payee].append(at)
+
+    def case(self, name: str, pattern: Pattern, number: int) -> list[Labelled]:
+        """Generate one fraud case in the evaluation period. The same name and number always give
+        the same case.
+        """
+        dice = Random(f"{self._name}/{name}/{number}")
+        moves = pattern(dice, self._town, self.judged_from_ms + dice.randrange(self._open_ms))
+        return ordered(dice, self._town, [(move, name) for move in moves])
+
+    def around(self, case: list[Labelled]) -> list[Labelled]:
+        """Merge a case with the legitimate payments of its accounts up to the end of the case, in
+        ledger order.
+        """
+        accounts = {one for each in case for one in (each.payment.payer, each.payment.payee)}
+        places = sorted({at for account in accounts for at in self._places.get(account, ())})
+        end_ms = case[-1].payment.time_ms
+        life = [self.life[at] for at in places if self.life[at].payment.time_ms <= end_ms]
+        return merged(life, case)
+
+
+def merged(life: list[Labelled], case: list[Labelled]) -> list[Labelled]:
+    """Merge two lists of payments by time and renumber their positions."""
+    both = sorted((*life, *case), key=lambda each: each.payment.time_ms)
+    return [
+        Labelled(replace(each.payment, position=at), each.pattern) for at, each in enumerate(both)
+    ]

@@ -1,0 +1,42 @@
+"""Labelled examples for training and evaluating fraud models."""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec import Struct
+
+from tallystick.services.fraud.features import Features, Memory
+from tallystick.services.fraud.payment_record import Labelled, Seen
+
+
+class Example(Struct, frozen=True, array_like=True):
+    """The features and label of one payment."""
+
+    time_ms: int
+    payer: bytes
+    features: Features
+    pattern: str
+    """The fraud pattern that the payment belongs to, or empty if it is legitimate."""
+    is_judged: bool = False
+    """Whether an officer assigned the label. Such examples are rare, so training uses all of
+    them.
+    """
+
+    @property
+    def is_fraud(self) -> bool:
+        return bool(self.pattern)
+
+
+def examples_of(
+    days: Iterable[Labelled], sees: Callable[[Seen], bool] = lambda _: True
+) -> Iterator[Example]:
+    """Yield an example for each payment in ledger order, with the features that the live service
+    would compute. `sees` selects the payments visible to the observer.
+    """
+    memory = Memory()
+    for each in days:
+        payment = each.payment
+        if not sees(payment):
+            continue
+        if payment.went.is_new:
+            yield Example(payment.time_ms, payment.payer, memory.features(payment), each.pattern)
+        memory.take(payment)

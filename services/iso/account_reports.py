@@ -1,0 +1,263 @@
+"""Reports of accounts, filled from the books: camt.053 for a day that is over, camt.052 for one that is not.
+
+    reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone_of("Europe/Zurich"), known=hub)
+    async for file in reporter.day(CLOSED_DAY, account, date(2026, 12, 23), now): …
+
+Each page is read by itself, so memory and transactions stay small however long the day was. What a block did never changes, so the pages
+fit each other, and the same report asked for again has the same ids.
+"""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from datetime import date, datetime, timedelta
+from hashlib import sha256
+from typing import Final
+from zoneinfo import ZoneInfo
+
+import structlog
+
+from tallystick.network.iso20022.camt_writer import (
+    CLOSED_DAY,
+    SINGLE,
+    WITHIN_DAY,
+    Asked,
+    Balance,
+    Entry,
+    Money,
+    Report,
+    report_file,
+)
+from tallystick.network.iso20022.identifier_codes import currency_fault
+from tallystick.network.iso20022.status_writer import Writer, answer_header
+from tallystick.network.iso20022.values import Account, Header
+from tallystick.network.wire.date_periods import midnight_ms
+from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import LIMIT_MAX, Wanted
+from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.name_lookup import asset_number, assets, own_account
+from tallystick.services.books.queries.periods import between
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.view_models import Asset
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.iso.booked_balances import balances_after, count_unknown
+from tallystick.services.iso.report_entries import Known, Nothing, entries_of, moment_at, sides_of
+
+ENTRIES_MAX: Final = 1_000
+"""Entries on one page, which is a message of about 1.5 MB then. A page may have a few more: it never ends within a place."""
+
+DECIMALS_MAX: Final = 5
+"""Decimals that an amount in a message can have."""
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(frozen=True, slots=True)
+class ReportFile:
+    """One message, and what its file is called. Both follow from what is reported, so a report that is made again replaces itself."""
+
+    message_id: str
+    content: bytes
+
+    @property
+    def name(self) -> str:
+        return f"{self.message_id}.xml"
+
+
+@dataclass(frozen=True, slots=True)
+class _Wish:
+    """One report: an account's part of a day in one asset."""
+
+    name: str
+    report_id: str
+    account: Account
+    holder: bytes
+    money: Money
+    day: date
+    begin: datetime
+    end: datetime
+    first_height: int
+    last_height: int
+    asked: Asked | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Page:
+    entries: list[Entry]
+    next: Place | None
+    opening_minor: int
+    closing_minor: int
+    spendable_minor: int
+
+
+@dataclass(frozen=True, slots=True)
+class Reporter:
+    """Reports of one bank's accounts."""
+
+    books: Books
+    bank: int
+    """Its number on the ledger."""
+    by: Writer
+    """How messages call it."""
+    zone: ZoneInfo
+    """In which days begin at midnight: the books' own."""
+    known: Known = field(default_factory=Nothing)
+    entries_max: int = ENTRIES_MAX
+
+    @property
+    def viewer(self) -> Viewer:
+        return Viewer("reports", participant=self.bank)
+
+    async def day(
+        self,
+        name: str,
+        account: bytes,
+        day: date,
+        now: datetime,
+        asked: Asked | None = None,
+        header: Header | None = None,
+    ) -> AsyncIterator[ReportFile]:
+        """Yield an account's reports of one day: `CLOSED_DAY`, `WITHIN_DAY` or `SINGLE` (its entries alone), one for each currency that it ever
+        held, page by page. `header`: that of the message that asked for them.
+
+        `Refused` for an account of another bank (FOREIGN_ACCOUNT), one that does not exist (NOT_FOUND), a day that is not over for a closed one,
+        or has not begun (NOT_READY).
+        """
+        for wish in await self.books.ask(self._wishes, name, account, day, asked):
+            after, page, balance = Place(wish.first_height - 1, INDEX_MAX), 1, None
+            while True:
+                found = await self.books.ask(self._page, wish, after)
+                opening = found.opening_minor if balance is None else balance
+                balance = opening + sum(each.moved_minor for each in found.entries)
+                is_last = found.next is None
+                if is_last and balance != found.closing_minor:
+                    await self.books.ask(self._explain_difference, wish)
+                    balance = found.closing_minor
+                balances = _balances(wish, found, opening, balance, page == 1, is_last)
+                message_id = f"{wish.report_id}-{page}"
+                report = Report(
+                    wish.name,
+                    message_id,
+                    wish.report_id,
+                    now,
+                    wish.account,
+                    wish.money,
+                    found.entries,
+                    balances,
+                    wish.begin,
+                    wish.end,
+                    wish.day.toordinal() if name == CLOSED_DAY else None,
+                    page,
+                    is_last,
+                    asked,
+                )
+                outside = answer_header(self.by, header, name, now, message_id)
+                yield ReportFile(message_id, report_file(self.by.agent, report, outside))
+                if found.next is None:
+                    break
+                after, page = found.next, page + 1
+
+    def _explain_difference(self, look: Look, wish: _Wish) -> None:
+        """Log why a report's entries do not add up. Only unknown entries may be the cause."""
+        held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
+        unknown = count_unknown(look, *held, wish.first_height, wish.last_height)
+        invariant(
+            unknown > 0,
+            "a report's entries do not lead from its opening balance to its closing balance",
+            report=wish.report_id,
+        )
+        log.warning(
+            "report omits entries of a later release; upgrade the gateway and request it again",
+            report=wish.report_id,
+            entries=unknown,
+        )
+
+    def _wishes(
+        self, look: Look, name: str, account: bytes, day: date, asked: Asked | None
+    ) -> list[_Wish]:
+        """What to report of a day, asset by asset. Assets that are no currencies have no place in a message."""
+        number = own_account(look, self.viewer, account)
+        begin_ms = midnight_ms(day, self.zone)
+        end_ms = midnight_ms(day + timedelta(days=1), self.zone)
+        _check_day(look, name, day, begin_ms, end_ms)
+        period = between(look, begin_ms, end_ms)
+        last_ms = min(end_ms - 1, look.as_of.time_ms)
+        own = sides_of(look, self.known, {account})[account]
+        found = []
+        for its in assets(look, assets_held(look, number)).values():
+            if not has_place(its):
+                continue
+            asker = "" if asked is None else asked.message_id
+            told = f"{name} {account.hex()} {its.code} {period.last_height} {day} {asker}".encode()
+            digest = sha256(genesis_hash(look.genesis) + told).hexdigest()[:12]
+            wish = _Wish(
+                name,
+                f"{name[5:8]}-{day:%Y%m%d}-{digest}",
+                own.in_currency(its.code),
+                account,
+                Money(its.code, its.exponent),
+                day,
+                moment_at(begin_ms, self.zone),
+                moment_at(last_ms, self.zone),
+                period.first_height,
+                period.last_height,
+                asked,
+            )
+            found.append(wish)
+        return sorted(found, key=lambda wish: wish.money.currency)
+
+    def _page(self, look: Look, wish: _Wish, after: Place) -> _Page:
+        """The next entries behind a place, and the balances around the whole day."""
+        before = Place(wish.last_height + 1, 0)
+        entries: list[Entry] = []
+        wanted: Wanted | None = Wanted(
+            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=wish.money.currency
+        )  # fmt: skip
+        while wanted is not None and len(entries) < self.entries_max:
+            page = history(look, self.viewer, wish.holder, wanted)
+            found = entries_of(look, self.known, page.lines, self.zone)
+            entries += [each.entry for each in found]
+            wanted = wanted.next(page)
+        # Numbers in the tables may be others than for the last page: the books can be made anew meanwhile.
+        held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
+        opening, _ = balances_after(look, *held, wish.first_height - 1)
+        closing, spendable = balances_after(look, *held, wish.last_height)
+        next_ = None if wanted is None else wanted.after
+        return _Page(entries, next_, opening, closing, spendable)
+
+
+def _check_day(look: Look, name: str, day: date, begin_ms: int, end_ms: int) -> None:
+    now_ms = look.as_of.time_ms
+    if name == CLOSED_DAY and now_ms < end_ms:
+        raise Refused(
+            RejectReason.NOT_READY,
+            f"{day} is not over in the books: ask for {WITHIN_DAY} until then.",
+        )
+    if now_ms < begin_ms:
+        raise Refused(RejectReason.NOT_READY, f"{day} has not begun in the books.")
+
+
+def has_place(asset: Asset) -> bool:
+    """Whether messages have words for this asset's amounts."""
+    is_currency = len(asset.code) == 3 and currency_fault(asset.code) is None
+    return is_currency and asset.exponent <= DECIMALS_MAX
+
+
+def _balances(
+    wish: _Wish, found: _Page, opening: int, closing: int, is_first: bool, is_last: bool
+) -> tuple[Balance, ...]:
+    """Opening and closing balance of a page; on the last one also what could be spent."""
+    if wish.name == SINGLE:
+        return ()
+    if wish.name == CLOSED_DAY:
+        kinds, at = ("CLBD", "CLAV"), wish.day
+    else:
+        kinds, at = ("ITBD", "ITAV"), wish.end
+    balances = (
+        Balance("OPBD", opening, wish.day, not is_first),
+        Balance(kinds[0], closing, at, not is_last),
+    )
+    return (*balances, Balance(kinds[1], found.spendable_minor, at)) if is_last else balances

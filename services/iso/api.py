@@ -1,0 +1,250 @@
+"""The hub's HTTP interface: a message in, its answer out. XML is answered with XML, and everything else as all our servers do.
+
+Whoever asks belongs to the hub's own bank: its payment hub hands messages in, and other people read. Other banks' hubs hand over messages with
+payments at an address of their own, and are known by what they seal (`interbank.receiver`).
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api import schemas as common
+from tallystick.node.api.metrics import metrics_answer
+from tallystick.node.api.status_handlers import OPENAPI, encode_document
+from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.server.http.access_control import Gate
+from tallystick.server.http.error_responses import Voice
+from tallystick.server.http.middleware import PRINCIPAL, Front, Handler, make_frame
+from tallystick.server.http.openapi import About, openapi_document
+from tallystick.server.http.route import Route
+from tallystick.server.http.version import release
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.inbox import Inbox
+from tallystick.services.iso.intake import Intake
+from tallystick.services.iso.interbank.peer_client import PATH
+from tallystick.services.iso.message_ids import payment_ids
+from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.worker import Working
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.secret_file import read_secret_text
+
+XML: Final = "application/xml"
+LOOK_S: Final = 0.25
+"""How often a request looks whether its payment has ended, if nobody tells it."""
+DECLARATION_END: Final = b"?>\n"
+
+VOICE: Final = Voice(
+    failed="The hub failed to answer; its log has the cause.",
+    stopped="The hub's database does not answer, or it stops.",
+    nothing_done="Nothing of it was taken.",
+    outcome_open="Whether it was taken is open: send the same message again, it is paid once.",
+)
+
+ROUTES: Final = (
+    Route(
+        "iso_take",
+        "POST",
+        "/v1/iso20022",
+        frozenset({Scope.GATEWAY}),
+        "Take ISO 20022 messages. The answer is what is known within a few seconds; the same body again gets the same answer, or the final one.",
+        None,
+        kinds=(XML,),
+        refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
+    ),
+    Route(
+        "iso_answers",
+        "GET",
+        "/v1/iso20022/{uetr}",
+        frozenset({Scope.GATEWAY, Scope.READ_OWN}),
+        "The newest answers to the payments with this UETR.",
+        None,
+        kinds=(XML,),
+        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
+    ),
+    Route(
+        "iso_passed",
+        "POST",
+        PATH,
+        None,
+        "Other banks' hubs hand over the messages of their payments here, sealed.",
+        None,
+        kinds=("application/octet-stream",),
+    ),
+    Route("healthz", "GET", "/healthz", None, "200 while the process runs.", common.HealthResponse),
+    Route("readyz", "GET", "/readyz", None, "200 while messages are worked on; else 503.", None),
+    Route(
+        "metrics",
+        "GET",
+        "/metrics",
+        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_METRICS}),
+        "Prometheus metrics.",
+        None,
+        kinds=("text/plain", "application/openmetrics-text"),
+    ),
+    Route("openapi", "GET", "/openapi.json", None, "This description.", None),
+)
+ABOUT: Final = About(
+    "Tallystick ISO 20022 hub",
+    "A bank's messages: taken, paid and answered.",
+    MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
+    MappingProxyType({}),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ApiParts:
+    """What the handlers need."""
+
+    bank: int
+    database: Database
+    intake: Intake
+    inbox: Inbox
+    answers: Answers
+    working: Working
+    watch: Watch
+    registry: CollectorRegistry
+    answer_s: float
+    token_file: Path | None = None
+    """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
+    status_from_ledger: Callable[[str], Awaitable[bytes | None]] | None = None
+    """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
+
+
+HUB: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
+
+
+def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Application:
+    """The application. `passed` takes what other banks' hubs hand over."""
+    handlers: Mapping[str, Handler] = {
+        "iso_take": _take,
+        "iso_answers": _answers,
+        "iso_passed": passed,
+        "healthz": _healthz,
+        "readyz": _readyz,
+        "metrics": _metrics,
+        "openapi": _openapi,
+    }
+    gate = front.gate.granting(partial(_with_implied_scope, front.gate, parts.token_file))
+    app = make_frame(replace(front, gate=gate), ROUTES, handlers)
+    app[HUB] = parts
+    app[OPENAPI] = encode_document(openapi_document(ROUTES, release(), ABOUT))
+    return app
+
+
+def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principal) -> Principal:
+    """Add `gateway` to a `submit` token whose subject is that of the gateway's own token.
+
+    Tokens issued before that scope existed keep working for the bank itself. The file is read on
+    each such request, so a renewed token takes effect at once.
+    """
+    scopes = principal.scopes
+    if token_file is None or Scope.GATEWAY in scopes or Scope.SUBMIT not in scopes:
+        return principal
+    try:
+        own_token = read_secret_text(token_file)
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+    if not gate.is_subject_of(principal, own_token.strip()):
+        return principal
+    return replace(principal, scopes=scopes | {Scope.GATEWAY})
+
+
+async def _take(request: web.Request) -> web.Response:
+    """Route `iso_take`."""
+    parts = _own(request)
+    taken = await parts.intake.take([await request.read()], is_request=True)
+    if taken.bad is not None:
+        refusal = await parts.answers.refuse_file(taken.bad, "request", in_folder=False)
+        return web.Response(status=422, body=refusal, content_type=XML)
+    parts.working.call()
+    found = await _known(parts, [*taken.repeated, *taken.numbers], parts.answer_s)
+    return _xml(found)
+
+
+async def _answers(request: web.Request) -> web.Response:
+    """Route `iso_answers`."""
+    parts, uetr = _own(request), request.match_info["uetr"]
+    try:
+        keys = payment_ids(uetr.lower())
+    except Refused as refused:
+        raise Refused(RejectReason.BAD_REQUEST, refused.detail) from None
+    rows = await parts.database.read(store.found, keys)
+    found = await _known(parts, [row.number for row in rows.values()], 0.0)
+    if not found and parts.status_from_ledger is not None:
+        report = await parts.status_from_ledger(uetr.lower())
+        found = [] if report is None else [report]
+    if not found:
+        raise Refused(RejectReason.NOT_FOUND, f"no payment with the UETR {uetr_of(keys[0])} came")
+    return _xml(found)
+
+
+async def _known(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:
+    """The answers to these messages: final ones if they come in time, else that it is not known yet."""
+    until_s = time.monotonic() + seconds
+    while left := await parts.database.read(store.open_among, numbers):
+        rest_s = until_s - time.monotonic()
+        if rest_s <= 0:
+            await parts.working.say_open(left)
+            break
+        await parts.answers.wait(min(LOOK_S, rest_s))
+    answers = await parts.answers.of(numbers)
+    return [content for number in numbers for _, content in answers.get(number, [])]
+
+
+def _xml(answers: Sequence[bytes]) -> web.Response:
+    """One answer as it is, several in one document."""
+    if len(answers) == 1:
+        return web.Response(body=answers[0], content_type=XML)
+    bare = [each.partition(DECLARATION_END)[2] for each in answers]
+    whole = (
+        b'<?xml version="1.0" encoding="UTF-8"?>\n<Answers>\n' + b"".join(bare) + b"</Answers>\n"
+    )
+    return web.Response(body=whole, content_type=XML)
+
+
+def _own(request: web.Request) -> ApiParts:
+    """The hub, for people and programs of its own bank."""
+    parts, principal = request.app[HUB], request[PRINCIPAL]
+    if principal.participant != parts.bank:
+        raise Refused(RejectReason.FORBIDDEN, "This is the hub of another bank.")
+    if principal.accounts:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "A token that is bound to accounts cannot use the gateway, which acts for the whole bank.",
+        )
+    return parts
+
+
+async def _healthz(_: web.Request) -> web.Response:
+    return web.json_response({"status": "ok"})
+
+
+async def _readyz(request: web.Request) -> web.Response:
+    parts = request.app[HUB]
+    trouble = parts.working.trouble or parts.inbox.trouble
+    document = {"ready": not trouble, "missing": [trouble] if trouble else []}
+    return web.json_response(document, status=503 if trouble else 200)
+
+
+async def _metrics(request: web.Request) -> web.Response:
+    parts, principal = request.app[HUB], request[PRINCIPAL]
+    if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
+        _own(request)
+    await parts.watch.look()
+    return metrics_answer(request, parts.registry)
+
+
+async def _openapi(request: web.Request) -> web.Response:
+    return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -1,0 +1,129 @@
+"""Whom a message concerns: it is sealed under the keys of them all, so that it is gone with any one of them.
+
+A return, a recall or a status may repeat the names of its payment anywhere, in free text too. So it concerns that payment's people (`interbank.original_payments`).
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from html import unescape
+from typing import Final
+
+from tallystick.network.iso20022.values import (
+    Account,
+    Agent,
+    BankTransfer,
+    Content,
+    CustomerTransfer,
+    Initiation,
+    Party,
+    Recall,
+    RecallResolution,
+    ReportRequest,
+    Return,
+    StatusReport,
+    StatusRequest,
+    Underlying,
+)
+from tallystick.services.personal_data.identifiers import ANYBODY, iban_mark, name_mark, number_mark
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+Originals = Mapping[str, Sequence[PersonId]]
+"""The people of earlier payments, by UETR."""
+
+_NAMED: Final = re.compile(
+    rb"<(Dbtr|Cdtr)><Pty><Nm>([^<]*)</Nm>.*?</\1>(?:<\1Acct><Id><IBAN>([^<]*))?", re.DOTALL
+)
+"""Payer or payee where a message repeats an earlier payment, in the canonical form."""
+_BEHIND: Final = re.compile(rb"<(?:UltmtDbtr|UltmtCdtr|InitgPty)>(?:<Pty>)?<Nm>([^<]*)</Nm>")
+"""Somebody for whom a payment is made, or who orders it for the payer."""
+
+
+def people_in(
+    vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
+) -> list[tuple[PersonId, ...]]:
+    """Return the people of each message, given as its content and its canonical form. Those who are new become known."""
+    living = vault.living(person for some in originals.values() for person in some)
+    inherited, marks = [], []
+    for content, canonical in messages:
+        known = [living.intersection(originals.get(each, ())) for each in uetrs_about(content)]
+        inherited.append(sorted(person for some in known for person in some))
+        own = _marks(content)
+        marks.append(own if known and all(known) else _with_named(own, canonical))
+    found = iter(vault.persons([one for each in marks for one in each]))
+    return [
+        tuple(dict.fromkeys([*(next(found) for _ in own), *others]))
+        for own, others in zip(marks, inherited, strict=True)
+    ]
+
+
+def uetrs_about(content: Content) -> list[str]:
+    """Return the UETRs of the earlier payments that a message is about."""
+    match content:
+        case Return():
+            originals = [content.original]
+        case Recall() | RecallResolution() | StatusRequest() | StatusReport():
+            originals = [each.original for each in content.payments]
+        case _:
+            return []
+    return [each.ids.uetr for each in originals if each.ids.uetr]
+
+
+def code_of(agent: Agent | None) -> str:
+    """Return how marks call a bank: by its BIC, or by its number in a clearing system. Empty if it has neither."""
+    if agent is None:
+        return ""
+    member = f"{agent.clearing_system}/{agent.member_id}"
+    return agent.bic or (member if agent.clearing_system and agent.member_id else "")
+
+
+def _marks(content: Content) -> list[list[str]]:
+    """Return the marks of payer and payee. Where a message has neither, a bank's name stands for them."""
+    match content:
+        case CustomerTransfer():
+            return _customers(content)
+        case BankTransfer(covers=Underlying() as covered):
+            return _customers(covered)
+        case BankTransfer():
+            return [_bank(content.debtor), _bank(content.creditor)]
+        case Initiation(batches=(batch,)) if batch.orders:
+            order = batch.orders[0]
+            payee = _party(order.creditor, order.creditor_account, order.creditor_agent)
+            return [_party(batch.debtor, batch.debtor_account, batch.debtor_agent), payee]
+        case ReportRequest():  # its reports name whoever has paid or was paid
+            return [[ANYBODY]]
+    return [_bank(None)]
+
+
+def _with_named(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
+    """Return these marks, and those of the other people whom a document names."""
+    found = list(marks)
+    for _, name, iban in _NAMED.findall(canonical) if b"<Pty>" in canonical else ():
+        found.append([_name(name), iban_mark(iban.decode())] if iban else [_name(name)])
+    had = {mark for each in found for mark in each}
+    behind = dict.fromkeys(map(_name, _BEHIND.findall(canonical)))
+    return found + [[name] for name in behind if name not in had]
+
+
+def _name(written: bytes) -> str:
+    return name_mark(unescape(written.decode()))
+
+
+def _customers(payment: CustomerTransfer | Underlying) -> list[list[str]]:
+    return [
+        _party(payment.debtor, payment.debtor_account, payment.debtor_agent),
+        _party(payment.creditor, payment.creditor_account, payment.creditor_agent),
+    ]
+
+
+def _party(party: Party | None, account: Account | None, agent: Agent | None) -> list[str]:
+    marks = [name_mark(party.name)] if party is not None and party.name else []
+    if account is not None and account.iban:
+        marks.append(iban_mark(account.iban))
+    elif account is not None and account.number and (code := code_of(agent)):
+        marks.append(number_mark(code, account.number))
+    return marks or _bank(agent)
+
+
+def _bank(agent: Agent | None) -> list[str]:
+    known = None if agent is None else agent.bic or agent.member_id or agent.name
+    return [name_mark(known or "a bank")]

@@ -1,0 +1,92 @@
+"""Records on the ledger which pain.001 has used a `MsgId`, so that a restore cannot forget it.
+
+An order without a UETR is identified by its account, `MsgId` and position. A second file with the
+same `MsgId` and shifted or added orders would therefore pay some orders twice. Before the gateway
+pays such an order, it uses up the file's key with a marker (`wallet.core.marker_transactions`). The marker's
+note is a hash of the file's amounts, so it contains no personal data.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.duplicate_check import ASK_S, Earlier, PaidBefore
+from tallystick.services.iso.message_ids import file_key_of, uetr_in
+from tallystick.services.iso.order_files import amounts_hash
+from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
+from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.personal_data.vault import Vault
+
+_CLAIM: Final = b"pain.001".ljust(16, b"\0")
+"""The first half of a claim's note. The second half is `amounts_hash`."""
+_OTHER_FILE: Final = refused(
+    OTHER_CONTENT,
+    "An earlier file with this MsgId counts, and may have paid this order. Do not pay it again.",
+)
+
+
+class FileClaims:
+    """Makes and checks the claims of one gateway account."""
+
+    def __init__(
+        self, before: PaidBefore, refusals: Refusals, database: Database, vault: Vault
+    ) -> None:
+        self._before = before
+        self._refusals = refusals
+        self._database = database
+        self._vault = vault
+        self._turn = asyncio.Lock()
+        """A large file is paid in concurrent batches, and only one of them submits its claim."""
+
+    async def reused(self, summaries: Sequence[Message]) -> Message | None:
+        """Return the first summary whose `MsgId` another file is known to have claimed.
+
+        Files are accepted while the nodes are unreachable. `claim` checks them before they pay.
+        """
+        keys = [file_key_of(summary) for summary in summaries]
+        try:
+            async with asyncio.timeout(ASK_S):
+                found = await self._before.among(keys)
+        except TimeoutError:
+            return None
+        for key, summary in zip(keys, summaries, strict=True):
+            if key in found and _verdict(found[key], _note(summary)) is _OTHER_FILE:
+                return summary
+        return None
+
+    async def claim(self, payments: Sequence[tuple[store.Row, Message]]) -> dict[int, Verdict]:
+        """Claim the files of orders without a UETR. Returns by row why an order must not pay."""
+        files = {
+            row.number: file_key_of(message)
+            for row, message in payments
+            if message.order and uetr_in(message) is None
+        }
+        if not files:
+            return {}
+        notes = await self._notes(set(files.values()))
+        async with self._turn:
+            found = await self._refusals.mark_unused(notes)
+        verdicts = {key: _verdict(found[key], note) for key, note in notes.items()}
+        return {number: why for number, key in files.items() if (why := verdicts.get(key))}
+
+    async def _notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
+        """Return the notes of stored files. Earlier releases stored files under other keys."""
+        rows = await self._database.read(store.found, keys)
+        pairs = [(row.people, row.sealed) for row in rows.values()]
+        summaries = await asyncio.to_thread(unsealed, self._vault, pairs)
+        return {key: _note(it) for key, it in zip(rows, summaries, strict=True) if it is not None}
+
+
+def _note(summary: Message) -> bytes:
+    return _CLAIM + amounts_hash(summary)
+
+
+def _verdict(claim: Earlier, note: bytes) -> Verdict | None:
+    """Return None if the claim has this note, PDNG if that is unknown, and else the refusal."""
+    if claim.is_unknown:
+        return claim.verdict
+    return None if claim.note == note else _OTHER_FILE

@@ -1,0 +1,91 @@
+"""Determines the gateway's bank and account from the ledger, and checks its credentials there."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import Denied, NotFound, WalletError
+
+LOOKUP_S: Final = 10.0
+"""How long the gateway waits for the ledger at startup and in each check of its credentials."""
+
+
+class Identity(NamedTuple):
+    """The bank that a gateway works for, and the account that it pays from."""
+
+    bank: int
+    account: AccountId
+
+
+async def identify(
+    wallet: Wallet, configured: AccountId | None, stored: Identity | None
+) -> Identity:
+    """Return the identity of the gateway that signs with this wallet's key.
+
+    The ledger decides. If it is unreachable or does not list the key, the gateway still starts
+    where the genesis document or the store (`stored`) identifies it, because it can accept
+    messages meanwhile. `credential_error` then reports a key that cannot sign.
+
+    Raises:
+        OperationalError: No source identifies the gateway.
+    """
+    key = present(wallet.signer, "the gateway's wallet has no key").key
+    banks = sorted(wallet.network.genesis.participants, key=lambda bank: key not in bank.keys)
+    roots = {wallet.terms.root_account(bank.id): bank for bank in banks}
+    why = "its key is not a current key of an account that the token may read"
+    try:
+        async with asyncio.timeout(LOOKUP_S):
+            if found := await _holder(wallet, key, [configured] if configured else roots):
+                return found
+    except (WalletError, TimeoutError) as error:
+        why = f"the ledger cannot be asked whose key it is ({str(error) or 'timed out'})"
+        if stored is not None and configured is None and key not in banks[0].keys:
+            return stored
+    if stored is not None and configured == stored.account:
+        return stored
+    if key in banks[0].keys:
+        account = configured or wallet.terms.root_account(banks[0].id)
+        return Identity(int(roots.get(account, banks[0]).id), account)
+    raise OperationalError(f"keystore: {why}; check `keystore`, `account` and `token`")
+
+
+async def _holder(wallet: Wallet, key: bytes, accounts: Iterable[AccountId]) -> Identity | None:
+    for account in accounts:
+        try:
+            found = await wallet.balance(account)
+        except (Denied, NotFound) as error:  # another bank's account, or a mistyped one
+            if _is_invalid_token(error):
+                raise
+            continue
+        if key in found.keys:
+            return Identity(found.participant, account)
+    return None
+
+
+async def credential_error(wallet: Wallet) -> str | None:
+    """Return why the token or key cannot pay: empty if both can, None if no node responds."""
+    key = present(wallet.signer, "the gateway's wallet has no key").key
+    with suppress(TimeoutError):
+        try:
+            async with asyncio.timeout(LOOKUP_S):
+                found = await wallet.balance()
+        except WalletError as error:
+            if _is_invalid_token(error):
+                return f"the nodes refuse the token ({error.sentence}): renew the file `token`"
+            return None
+        if key in found.keys:
+            return ""
+        return (
+            f"the key in `keystore` is no longer a key of account {wallet.account.hex()}:"
+            " configure the current key and restart the gateway"
+        )
+    return None
+
+
+def _is_invalid_token(error: WalletError) -> bool:
+    return isinstance(error, Denied) and error.reason is RejectReason.UNAUTHENTICATED

@@ -1,0 +1,329 @@
+"""Answers messages that do not pay: what became of a payment (pacs.028), whether it can be taken back (camt.056), and reports (camt.060).
+
+The ledger is asked about every payment that has no final answer in the store. A payment that is not
+on the ledger, or is held, is cancelled there (`refusal_markers`). One that has settled is another bank's money: its hub is told, and the recall is answered
+for good when the money comes back or that bank declines (`recall_responses`).
+ Whatever lies between waits for the payment's own end.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.status_writer import (
+    Writer,
+    not_readable,
+    payment_status,
+    recall_resolution,
+    status_in,
+)
+from tallystick.network.iso20022.values import (
+    Original,
+    Recall,
+    RecalledPayment,
+    RecallResolution,
+    ReportRequest,
+    StatusRequest,
+)
+from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.money import format_amount
+from tallystick.services.iso import store
+from tallystick.services.iso.account_reports import Reporter
+from tallystick.services.iso.interbank.sender import NotHanded, Told
+from tallystick.services.iso.message_ids import answer_number, payment_id, payment_ids
+from tallystick.services.iso.payment_lookup import settled
+from tallystick.services.iso.payment_processor import Ledger, Paying
+from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.recall_responses import DECLINED, notices_for, refusal_of, refusal_text
+from tallystick.services.iso.report_requests import reports_asked
+from tallystick.services.iso.responses import Answers, Reply
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.tables import State
+from tallystick.services.personal_data.vault import Vault
+
+NEVER_CAME: Final = (
+    "No payment with this UETR has come. Send it, or send it again: it is paid once."
+)
+COVERED: Final = "AG03"
+"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
+_STATUS_REQUEST: Final = (
+    '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
+    "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"
+    "<TxInf><OrgnlUETR>{uetr}</OrgnlUETR></TxInf></FIToFIPmtStsReq></Document>"
+)
+_NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
+DECIDED: Final = ("CNCL", "RJCR")
+NO_REPORT: Final = "There is no report: the account has never held a currency."
+
+log = structlog.get_logger("iso")
+
+
+class Telling(Protocol):
+    """Passes messages about settled payments on to other banks: see `passing.handing.Passing`."""
+
+    async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]: ...
+
+
+class Found(NamedTuple):
+    """A payment that the store or the ledger knows."""
+
+    key: bytes
+    """Its id on the ledger."""
+    verdict: Verdict
+    row: store.Row | None
+
+
+class Resolution(NamedTuple):
+    """How a payment's recall stands."""
+
+    status: str
+    reason: str | None = None
+    text: str | None = None
+
+
+@dataclass(slots=True)
+class Answered:
+    """What can be said now."""
+
+    final: list[Reply] = field(default_factory=list)
+    interim: list[Reply] = field(default_factory=list)
+    silent: list[int] = field(default_factory=list)
+    """Numbers of messages that end without an answer of their own."""
+    later: list[int] = field(default_factory=list)
+    """Numbers of messages that have to wait for the books."""
+
+
+@dataclass(frozen=True, slots=True)
+class Asking:
+    """Implements `working.Asked`."""
+
+    vault: Vault
+    answers: Answers
+    reporter: Reporter
+    ledger: Ledger
+    paying: Paying
+    telling: Telling | None
+    by: Writer
+    account: bytes
+    """Ours, which payments leave."""
+
+    async def answer(self, asked: Sequence[tuple[store.Row, Message]]) -> Answered:
+        """See `working.Asked`."""
+        answered = Answered()
+        for row, message in asked:
+            try:
+                await self._answer(row, message, answered)
+            except Refused as why:
+                log.warning("a question waits for the books", why=why.detail)
+                answered.later.append(row.number)
+        return answered
+
+    async def _answer(self, row: store.Row, message: Message, answered: Answered) -> None:
+        match message.content:
+            case StatusRequest() as request:
+                answered.final += await self._statuses(row, message, request)
+            case Recall() as recall:
+                replies = await self._resolutions(row, message, recall)
+                (answered.final if replies[0].status in DECIDED else answered.interim).extend(
+                    replies
+                )
+            case RecallResolution() as resolution:
+                await self._pass_on(row, message, resolution, answered)
+            case ReportRequest():
+                answered.final += await self._reports(row, message)
+            case _:  # a status is an answer itself
+                answered.silent.append(row.number)
+
+    async def _pass_on(
+        self, row: store.Row, message: Message, resolution: RecallResolution, answered: Answered
+    ) -> None:
+        """Send a camt.029 to the payer's bank. It is answered only if it cannot be delivered."""
+        reporter, error = self.reporter, None
+        sent = await reporter.books.ask(notices_for, reporter.bank, row.key, message, resolution)
+        if self.telling is None:
+            error = "This gateway passes no messages to other banks (hand_over is false)."
+        elif isinstance(sent, str):
+            error = sent
+        elif failed := list(filter(None, await self.telling.tell(*sent))):
+            if not all(each.is_final for each in failed):
+                answered.later.append(row.number)
+                return
+            error = f"The payer's bank does not accept the camt.029: {failed[0].sentence}"
+        if error is None:
+            answered.silent.append(row.number)
+            return
+        number, about = answer_number(row.key, "undelivered"), message.reference or ""
+        content = not_readable(
+            self.by, about, "NARR", error, None, _came(row), number, message.header
+        )
+        answered.final.append(Reply(row, REJECTED, number, content))
+
+    async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
+        """Return the reports that are asked for, or an admi.002 if there is none."""
+        files = [file async for file in reports_asked(self.reporter, message, _came(row))]
+        replies = [
+            Reply(row, "RPRT", answer_number(row.key, str(place)), file.content)
+            for place, file in enumerate(files)
+        ]
+        if replies:
+            return replies
+        number, about = answer_number(row.key, "none"), message.reference or ""
+        content = not_readable(
+            self.by, about, "NARR", NO_REPORT, None, _came(row), number, message.header
+        )
+        return [Reply(row, "RPRT", number, content)]
+
+    async def _statuses(
+        self, row: store.Row, message: Message, request: StatusRequest
+    ) -> list[Reply]:
+        """For each payment that is asked about the status that it has now."""
+        replies = []
+        for place, asked in enumerate(request.payments, 1):
+            found = await self._payment(asked.original)
+            said = Verdict(OPEN, None, NEVER_CAME) if found is None else found.verdict
+            number = answer_number(row.key, str(place))
+            content = payment_status(
+                self.by, message, place, said.status, said.reason, said.text, _came(row), number
+            )
+            replies.append(Reply(row, "STAT", number, content))
+        return replies
+
+    async def _resolutions(self, row: store.Row, message: Message, recall: Recall) -> list[Reply]:
+        """Return how the recall of each payment stands. None of the replies is final before all are."""
+        found = [await self._resolution(row, message, each) for each in recall.payments]
+        decided = all(each.status in DECIDED for each in found)
+        replies = []
+        for place, each in enumerate(found, 1):
+            number = answer_number(row.key, f"{place} {decided}")
+            content = recall_resolution(self.by, message, place, *each, _came(row), number)
+            replies.append(Reply(row, each.status if decided else "PDCR", number, content))
+        return replies
+
+    async def _resolution(
+        self, row: store.Row, message: Message, recalled: RecalledPayment
+    ) -> Resolution:
+        original = recalled.original
+        found = await self._payment(original)
+        if found is None:
+            return Resolution("RJCR", "NOOR", "No payment with this UETR has come.")
+        uetr = original.ids.uetr or ""
+        key, said = await self._cancelled(found, uetr)
+        if not said.is_final:
+            return Resolution("PDCR", None, "It is not known yet whether the payment settles.")
+        if said.reason == OTHER_CONTENT:
+            return Resolution("RJCR", "NARR", "Another payment was made under this UETR.")
+        if said.status == REJECTED:
+            return Resolution("CNCL", None, "The payment was not made: no money has moved.")
+        return await self._asked_back(row, message, key, recalled)
+
+    async def _cancelled(self, found: Found, uetr: str) -> tuple[bytes, Verdict]:
+        """Cancel a payment on the ledger if that is still possible. Returns its id and status."""
+        key, said, row = found
+        if said.status == SETTLED or said.reason == OTHER_CONTENT:
+            return key, said
+        if said.reason == COVERED:  # the cover moves the money, and may still arrive
+            key = payment_id("pacs.009", uetr)
+        earlier = await self.ledger.refusals.cancel(key)
+        if row is not None:  # the payment's own answer follows at once
+            database = self.reporter.books.database
+            await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
+            if row.key == key and not said.is_final:  # it may have settled under a former id
+                return key, await self._current(row)
+        return key, earlier.verdict
+
+    async def _asked_back(
+        self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment
+    ) -> Resolution:
+        """Ask the payee's bank for money that has settled, and look whether it came back from there."""
+        books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
+        paid = await books.ask(settled, [key], self.account)
+        bank = paid[0].payee_bank if paid else None
+        for each in await books.ask(settled, [payment_id("pacs.004", uetr)]) if paid else ():
+            if (each.payer_bank, each.payee, each.asset) == (bank, self.account, paid[0].asset):
+                exponent = self.ledger.wallet.terms.decimals(each.asset)
+                back, of = (format_amount(x.amount_minor, exponent) for x in (each, paid[0]))
+                return Resolution("CNCL", None, f"{back} of {of} {each.asset} came back.")
+        if bank == self.reporter.bank:
+            return Resolution("RJCR", "NARR", "The payee has his account at this bank: ask him.")
+        if self.telling is None:
+            text = "This hub passes nothing on to other banks: ask the payee's bank."
+            return Resolution("RJCR", "NARR", text)
+        if bank is not None:
+            refusal = await refusal_of(books.database, self.vault, bank, key, recalled, row.came_ms)
+            if refusal is not None:
+                return Resolution(DECLINED, refusal.code or "NARR", refusal_text(refusal))
+            (why,) = await self.telling.tell(bank, [Told(row.key, key, message)])
+            if why is not None and why.is_final:
+                text = f"The payee's bank does not take the recall: {why.sentence}"
+                return Resolution("RJCR", "NARR", text)
+        return Resolution(
+            "PDCR", None, "The payment has settled. The payee's bank is asked for it."
+        )
+
+    async def status_from_ledger(self, uetr: str) -> bytes | None:
+        """Return a pacs.002 for a valid UETR that the store may lack; None if it is unused."""
+        now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
+        (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
+        if not isinstance(message.content, StatusRequest):
+            broken("the gateway's own status request is invalid")
+        found = await self._payment(message.content.payments[0].original)
+        if found is None:
+            return None
+        said = found.verdict
+        number = answer_number(found.key, f"ledger {said.status}")
+        return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
+
+    async def _payment(self, original: Original) -> Found | None:
+        """Return the payment that is meant, with its current status.
+
+        A customers' payment, its cover and its return share a UETR. The message's name says which is meant. Without it, and where a cover
+        settles the one that is named, one that was not rejected comes first.
+        """
+        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        found = await self._payments(payment_ids(uetr))
+        meant, of_return = payment_id(name, uetr), payment_id("pacs.004", uetr)
+        named = [each for each in found if each.key == meant and each.verdict.reason != COVERED]
+        found.sort(key=lambda each: each.verdict.status == REJECTED)
+        others = [each for each in found if not name or of_return not in (meant, each.key)]
+        return next(iter(named or others), None)
+
+    async def _payments(self, keys: Sequence[bytes]) -> list[Found]:
+        """Return the payments under these ids. The store counts only where it has a final answer."""
+        rows = await self.reporter.books.database.read(store.found, keys)
+        rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
+        answers = await self.answers.of([row.number for row in rows.values()])
+        used = await self.ledger.before.among([key for key in keys if key not in rows])
+        found = []
+        for key in keys:
+            if (row := rows.get(key)) is not None:
+                said = _verdict_in(answers.get(row.number, ()))
+                found.append(Found(key, said if said.is_final else await self._current(row), row))
+            elif key in used:
+                found.append(Found(key, used[key].verdict, None))
+        return found
+
+    async def _current(self, row: store.Row) -> Verdict:
+        """Return the ledger's status of a stored payment."""
+        (message,) = await asyncio.to_thread(unsealed, self.vault, [(row.people, row.sealed)])
+        if message is not None:
+            return await self.paying.status((row, message)) or _NOT_ON_LEDGER
+        earlier = (await self.ledger.before.among([row.key])).get(row.key)
+        return _NOT_ON_LEDGER if earlier is None else earlier.verdict
+
+
+def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
+    """Return what the answer to a payment says; PDNG if there is none."""
+    for _, content in answers:
+        if (said := status_in(content)) is not None:
+            return Verdict(*said)
+    return Verdict(OPEN)
+
+
+def _came(row: store.Row) -> datetime:
+    """So that an answer that has to be made again is the same."""
+    return datetime.fromtimestamp(row.came_ms / 1_000, UTC)

@@ -1,0 +1,205 @@
+"""What the commands `tallystick iso card`, `know` and `prove` do, with a hub's files and its bank's store."""
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Protocol
+
+from msgspec import structs
+from sqlalchemy import Connection, inspect, select
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.iso20022.message_proof import proof_to_bytes
+from tallystick.network.proofs.payment_details import parse_id
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.iso.interbank.composition import open_cards
+from tallystick.services.iso.interbank.descriptor_store import Cards, now_ms
+from tallystick.services.iso.interbank.gateway_descriptor import (
+    CARD,
+    Card,
+    card_digest,
+    card_from_bytes,
+    card_to_bytes,
+    check_url,
+    joined,
+    signers_of,
+)
+from tallystick.services.iso.interbank.gateway_keys import HubKeys, make_keys
+from tallystick.services.iso.interbank.message_proofs import prove
+from tallystick.services.iso.interbank.tables import HUB_CARDS
+from tallystick.services.iso.message_ids import payment_ids
+from tallystick.services.iso.store_setup import prepare_store
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.secret_file import read_secret_text
+
+FILE_BYTES_MAX: Final = 64 * 1024
+_UETR: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+
+
+class Settings(Protocol):
+    """What is read of the hub's configuration."""
+
+    @property
+    def books(self) -> Path: ...
+    @property
+    def keystore(self) -> Path: ...
+    @property
+    def password(self) -> Path: ...
+    @property
+    def card(self) -> Path: ...
+    @property
+    def card_keys(self) -> Path: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Desk:
+    """A hub's files and its bank's store, for one command."""
+
+    settings: Settings
+    config: BooksConfig
+    books: Books
+    cards: Cards
+
+    async def make_card(
+        self, address: str, *, new_keys: bool, add_to: Path | None
+    ) -> tuple[Card, Path, int]:
+        """The card with this key holder's signature, the file that it was written to, and how many signatures it still needs. Until it needs none, the
+        hub goes on with the card that it has."""
+        signer = self._signer()
+        bank = await self._bank_of(signer.key)
+        if add_to is None:
+            card = self._new_card(bank, address, new_keys=new_keys)
+        else:
+            card = card_from_bytes(_content(add_to))
+            if card.bank != bank:
+                raise Refused(
+                    RejectReason.BAD_FIELD,
+                    f"{add_to} is the card of bank {card.bank}, and this key is of bank {bank}",
+                )
+        digest = card_digest(self.cards.digester, card)
+        signed = structs.replace(card, signatures=(signer.sign(digest),))
+        card = joined(card, signed)
+        keys, threshold = await self.cards.roots.of(bank)
+        missing = max(0, threshold - len(signers_of(card, self.cards.digester, keys)))
+        file = self.settings.card
+        begun = file.with_name(f"{file.stem}-unfinished{file.suffix}")
+        write_output(begun if missing else file, card_to_bytes(card))
+        if not missing:
+            begun.unlink(missing_ok=True)
+        return card, begun if missing else file, missing
+
+    async def know(self, file: Path) -> tuple[Card, str]:
+        """Take another bank's card, and agree to its address. Returns it with the bank's name."""
+        card = card_from_bytes(_content(file))
+        await self._prepare_store()
+        await self.cards.know(card)
+        return card, _name(self.books.genesis, card.bank)
+
+    async def known(self) -> list[tuple[Card, str]]:
+        """The cards that the hub has of other banks, with their names."""
+        await self._prepare_store()
+        found = await self.books.database.read(_all_cards)
+        return [(card, _name(self.books.genesis, card.bank)) for card in found]
+
+    async def prove(self, payment: str, out: Path) -> None:
+        """Write the proof of a payment's message."""
+        await self._prepare_store()
+        vault = open_vault(self.config, self.settings.books)
+        try:
+            proof = await self.books.ask(prove, vault, _ids(payment))
+        finally:
+            vault.close()
+        write_output(out, proof_to_bytes(proof), private=True)
+
+    async def _prepare_store(self) -> None:
+        """Create the tables if neither the gateway nor the books service has run yet."""
+        if await self.books.database.write(lambda it: inspect(it).has_table(HUB_CARDS.name)):
+            return
+        vault = open_vault(self.config, self.settings.books)
+        try:
+            await self.books.database.keep(prepare_store, vault, self.books.genesis)
+        finally:
+            vault.close()
+
+    def _new_card(self, bank: int, address: str, *, new_keys: bool) -> Card:
+        """A card of this moment, without signatures."""
+        files, at_ms = self.settings, now_ms()
+        if not address:
+            if not files.card.exists():
+                sentence = "--address is missing: where other banks' hubs reach this one, as in https://iso.bank.example:7691"
+                raise Refused(RejectReason.BAD_FIELD, sentence)
+            address = card_from_bytes(_content(files.card)).url
+        check_url(address)
+        if new_keys or not files.card_keys.exists():
+            make_keys(files.card_keys, at_ms)
+        sealing, signing = HubKeys.load(files.card_keys).newest
+        tls = spki_hash(self.config.tls_certificate.read_bytes())
+        chain = self.cards.digester.domain.chain
+        return Card("tallystick/hub-card", 1, chain, bank, at_ms, address, tls, sealing, signing)
+
+    def _signer(self) -> LocalSigner:
+        try:
+            password = read_secret_text(self.settings.password)
+            return LocalSigner.from_keystore(self.settings.keystore, password)
+        except WalletError as error:
+            raise OperationalError(str(error)) from None
+
+    async def _bank_of(self, key: bytes) -> int:
+        """The bank whose root account has this key now."""
+        banks = sorted(self.books.genesis.participants, key=lambda bank: key not in bank.keys)
+        for bank in banks:
+            if key in (await self.cards.roots.of(bank.id)).keys:
+                return int(bank.id)
+        raise Refused(
+            RejectReason.WRONG_KEYS,
+            f"{self.settings.keystore} is not a key of any bank's root account now: only such a key signs a card",
+        )
+
+
+@asynccontextmanager
+async def open_desk(settings: Settings) -> AsyncIterator[Desk]:
+    """The desk for a hub's configuration. `OperationalError` says what is wrong with it."""
+    config = load_books(settings.books)
+    try:
+        genesis = NetworkFile.load(config.network).genesis
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+    database = open_books(config, settings.books)
+    try:
+        books = Books(database, genesis)
+        async with open_cards(config, books) as cards:
+            yield Desk(settings, config, books, cards)
+    finally:
+        await database.close()
+
+
+def _ids(payment: str) -> list[bytes]:
+    """The ids that somebody may mean: payments of several kinds share a UETR."""
+    id_ = parse_id(payment)
+    return payment_ids(payment.lower()) if _UETR.fullmatch(payment) else [id_]
+
+
+def _content(file: Path) -> bytes:
+    with file.open("rb") as opened:
+        return opened.read(FILE_BYTES_MAX)
+
+
+def _name(genesis: Genesis, bank: int) -> str:
+    return next((each.name for each in genesis.participants if each.id == bank), "")
+
+
+def _all_cards(connection: Connection) -> list[Card]:
+    rows = connection.scalars(select(HUB_CARDS.c.card).order_by(HUB_CARDS.c.bank))
+    return [CARD.decode(card) for card in rows]

@@ -1,0 +1,89 @@
+"""The secrets of a hub, in a file of their own that only its user may read: what opens envelopes, and what signs them.
+
+A new pair stands first and signs from then on. The earlier ones still open what other banks seal until they know the new card.
+"""
+
+import os
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from msgspec import Meta, Struct
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire import json_codec
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.transactions import Bytes32, TimeMs
+from tallystick.services.iso.interbank import bounds
+
+OVERLAP_MS: Final = 30 * 24 * 3_600_000
+"""For how long an earlier pair is kept when a new one is made: other banks learn the new card with the next thing that they send."""
+FILE_BYTES_MAX: Final = 16 * 1024
+
+
+class _Pair(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    made_ms: TimeMs
+    sealing: Bytes32
+    signing: Bytes32
+
+
+class _File(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    format: Literal["tallystick/hub-keys"]
+    version: Literal[1]
+    pairs: Annotated[tuple[_Pair, ...], Meta(min_length=1, max_length=bounds.HUB_KEYS_MAX)]
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class HubKeys:
+    """A hub's secrets, each under its public key, the newest first."""
+
+    opening: dict[bytes, X25519PrivateKey]
+    signing: dict[bytes, Ed25519PrivateKey]
+
+    @property
+    def newest(self) -> tuple[bytes, bytes]:
+        """The two public keys of the newest pair, as a card has them: for sealing, and of signatures."""
+        return next(iter(self.opening)), next(iter(self.signing))
+
+    @classmethod
+    def load(cls, path: Path) -> "HubKeys":
+        """The secrets of a file. `OperationalError` if there are none, or if others than its owner may read them."""
+        pairs = _read(path).pairs
+        opening = [X25519PrivateKey.from_private_bytes(each.sealing) for each in pairs]
+        signing = [Ed25519PrivateKey.from_private_bytes(each.signing) for each in pairs]
+        return cls(
+            {each.public_key().public_bytes_raw(): each for each in opening},
+            {each.public_key().public_bytes_raw(): each for each in signing},
+        )
+
+
+def make_keys(path: Path, now_ms: int) -> None:
+    """Put a new pair first in the file, 0600, which need not exist. Pairs that were replaced longer than `OVERLAP_MS` ago are gone then."""
+    before = _read(path).pairs if path.exists() else ()
+    replaced_ms = now_ms
+    kept = []
+    for pair in before:
+        if replaced_ms > now_ms - OVERLAP_MS:
+            kept.append(pair)
+        replaced_ms = pair.made_ms
+    new = _Pair(now_ms, secrets.token_bytes(32), secrets.token_bytes(32))
+    pairs = (new, *kept)[: bounds.HUB_KEYS_MAX]
+    content = json_codec.to_json(_File("tallystick/hub-keys", 1, pairs))
+    write_output(path, content, replace=True, private=True)
+
+
+def _read(path: Path) -> _File:
+    try:
+        with path.open("rb") as file:
+            mode = os.fstat(file.fileno()).st_mode
+            content = file.read(FILE_BYTES_MAX + 1)
+        if mode & 0o077:
+            raise OperationalError(f"{path} can be read by others than its owner: chmod 600 {path}")
+        return json_codec.from_json(content, _File, FILE_BYTES_MAX)
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    except Refused:
+        raise OperationalError(f"{path} does not hold the keys of a hub") from None

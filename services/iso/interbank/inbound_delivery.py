@@ -1,0 +1,223 @@
+"""Gives a message to the bank's own system once its payment has settled here, and only if the payment is what the message says.
+
+Which payment that is says the ledger: it names the message's root. A message whose payment can come no more is forgotten. Not here: how messages
+come (`receiver`), what the files look like (`network.iso20022.status_writer`).
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+from sqlalchemy import Connection, select
+
+from tallystick.network.iso20022.status_writer import Writer, passed_on
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.iso.interbank import store
+from tallystick.services.iso.interbank.app_header import header_from
+from tallystick.services.iso.interbank.descriptor_store import now_ms
+from tallystick.services.iso.interbank.envelope import Notice, Passed
+from tallystick.services.iso.interbank.store import Key, Row, State, row_of
+from tallystick.services.iso.interbank.tables import PASSED
+from tallystick.services.iso.message_ids import answer_number
+from tallystick.services.personal_data.vault import Vault
+
+TOGETHER_MAX: Final = 500
+"""Messages that are given out in one step."""
+EVERY_S: Final = 0.5
+"""Between two looks for payments."""
+AFTER_FAULT_S: Final = 5.0
+MARGIN_MS: Final = 3_600_000
+"""So long after its payment's deadline a message is kept, by the ledger's own clock."""
+FORGET_EVERY_MS: Final = 60_000
+
+log = structlog.get_logger("iso")
+
+
+class Received(Protocol):
+    """Where the bank's own system finds messages: see `folder.Folder`."""
+
+    def stage(self, files: Mapping[str, bytes]) -> None: ...
+    def publish(self, names: Sequence[str]) -> None: ...
+    def discard_all_but(self, names: Collection[str]) -> None: ...
+
+
+class Settled(NamedTuple):
+    """A payment that settled and names a message that we keep."""
+
+    row: Row
+    place: Place
+    payer: bytes
+    payee: bytes
+    asset: str
+    amount_minor: int
+    id: bytes
+
+
+Dispute = Callable[[Settled], None]
+"""Told of a payment that names a message and is another one than it says."""
+
+
+class Arriving:
+    """Looks for payments whose messages are here. One for a process."""
+
+    def __init__(
+        self,
+        books: Books,
+        vault: Vault,
+        folder: Received,
+        by: Writer,
+        dispute: Dispute,
+        clock_ms: Callable[[], int] = now_ms,
+    ) -> None:
+        """`by`: our bank, which hands the messages to its own system."""
+        self._books = books
+        self._vault = vault
+        self._folder = folder
+        self._by = by
+        self._dispute = dispute
+        self._clock_ms = clock_ms
+        self.delivered = 0
+        """Since the start."""
+        self._is_sure = False
+        """No file is staged that may have to be moved."""
+        self._is_first = True
+        """This process has staged nothing yet."""
+        self._forgotten_ms = 0
+        """The ledger's time when messages were last forgotten."""
+
+    async def run(self) -> None:
+        """Look again and again, until this is cancelled."""
+        while True:
+            began_s = time.monotonic()
+            try:
+                if await self.look() == TOGETHER_MAX:
+                    continue
+                pause_s = max(EVERY_S, time.monotonic() - began_s)
+            except (OperationalError, Refused, OSError) as error:
+                pause_s = AFTER_FAULT_S
+                log.warning("messages of settled payments wait", why=str(error))
+            await asyncio.sleep(pause_s)
+
+    async def look(self) -> int:
+        """Give out the messages whose payments have settled, at most `TOGETHER_MAX`, and forget those whose payments can come no more. How many
+        were given out."""
+        database = self._books.database
+        if not self._is_sure:
+            await self._publish(await database.read(_ready))
+            self._is_sure = True
+        if self._is_first:
+            # What else an earlier process has staged is made again, unless somebody whom it names has been erased.
+            await asyncio.to_thread(self._folder.discard_all_but, ())
+            self._is_first = False
+        settled, ledger_ms = await self._books.ask(_settled)
+        notices = [*await database.read(_notices)]
+        messages = await asyncio.to_thread(
+            store.unsealed, self._vault, [*(each.row for each in settled), *notices]
+        )
+        files: dict[Key, bytes] = {}
+        others: list[Key] = []
+        for each, message in zip(settled, messages, strict=False):
+            if isinstance(message, Passed) and _agree(each, message):
+                files[each.row.key] = self._file(each.row.key, message)
+            elif each.row.state != State.DISPUTED:
+                others.append(each.row.key)
+                self._dispute(each)
+        for row, notice in zip(notices, messages[len(settled) :], strict=True):
+            if notice is not None:
+                files[row.key] = self._file(row.key, notice)
+        if others:
+            await database.keep(store.dispute, [key for key in others if key not in files])
+        if files:
+            named = {_name(key): content for key, content in files.items()}
+            await asyncio.to_thread(self._folder.stage, named)
+            self._is_sure = False
+            await database.keep(store.ready, list(files))
+            await self._publish(list(files))
+            self._is_sure = True
+        if ledger_ms - self._forgotten_ms > FORGET_EVERY_MS:
+            while await database.keep(store.forget, ledger_ms - MARGIN_MS) == store.TOGETHER_MAX:
+                pass
+            self._forgotten_ms = ledger_ms
+        return len(files)
+
+    def _file(self, key: Key, message: Passed | Notice) -> bytes:
+        """The message as the bank's own system gets it."""
+        header = header_from(message.head, message.name)
+        now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
+        return passed_on(self._by, message.document, header, now, answer_number(key.raw, "got"))
+
+    async def _publish(self, keys: Sequence[Key]) -> None:
+        if keys:
+            await asyncio.to_thread(self._folder.publish, [_name(key) for key in keys])
+            await self._books.database.keep(store.end, keys)
+            self.delivered += len(keys)
+
+
+def _agree(settled: Settled, message: Passed) -> bool:
+    """Whether the ledger's payment is the one that was announced. That the message says the same was checked when it came."""
+    announced = message.payment, message.payer, message.payee, message.asset, message.amount_minor
+    paid = settled.id, settled.payer, settled.payee, settled.asset, settled.amount_minor
+    return announced == paid
+
+
+def _name(key: Key) -> str:
+    """The file's name: the payment's id, and the bank that sent the message."""
+    return f"{key.id.hex()}-{key.bank}.xml"
+
+
+def _settled(look: Look) -> tuple[list[Settled], int]:
+    """Settled payments that name a message whose payment is waited for, and the time to which the books have come."""
+    payments, accounts, assets = look.tables.payments.c, look.tables.accounts, look.tables.assets.c
+    payer, payee = accounts.alias("payer"), accounts.alias("payee")
+    waits = (
+        PASSED.c.until_ms.is_not(None),
+        PASSED.c.state != int(State.READY),
+        PASSED.c.root != ZERO,
+    )
+    found = look.connection.execute(
+        select(
+            PASSED,
+            payments.position,
+            payments.id,
+            payments.amount_minor,
+            payer.c.account.label("payer"),
+            payee.c.account.label("payee"),
+            assets.code,
+        )
+        .join(look.tables.payments, payments.request == PASSED.c.root)
+        .join(payer, payer.c.number == payments.payer)
+        .join(payee, payee.c.number == payments.payee)
+        .join(look.tables.assets, assets.number == payments.asset)
+        .where(*waits, payments.status == int(Status.SETTLED))
+        .order_by(PASSED.c.state)
+        .limit(TOGETHER_MAX)
+    )
+    settled = [
+        Settled(row_of(row), place_at(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
+        for row in found
+    ]  # fmt: skip
+    return settled, look.as_of.time_ms
+
+
+def _ready(connection: Connection) -> list[Key]:
+    """Messages whose files were staged and may not have been moved."""
+    staged = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(State.READY)
+    return [store.key_from(key) for key in connection.scalars(select(PASSED.c.key).where(*staged))]
+
+
+def _notices(connection: Connection) -> list[Row]:
+    """Messages that wait for no payment."""
+    waits = (
+        PASSED.c.until_ms.is_not(None),
+        PASSED.c.state == int(State.WAITS),
+        PASSED.c.root == ZERO,
+    )
+    found = connection.execute(select(PASSED).where(*waits).limit(TOGETHER_MAX))
+    return [row_of(row) for row in found]

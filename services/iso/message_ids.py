@@ -1,0 +1,170 @@
+"""Names messages: the same message always has the same key, wherever and however often it comes in.
+
+A payment's key is its id on the ledger. It follows from its UETR, as in `tallystick pay`: so a payment that somebody makes by hand under the same
+UETR is the same payment. Bank transfers and returns share the UETR of the customers' payment that they belong to, so their kind is in the id.
+"""
+
+import re
+from typing import Final
+from uuid import UUID
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import (
+    Agent,
+    BankTransfer,
+    CustomerTransfer,
+    Initiation,
+    Party,
+    Recall,
+    RecallResolution,
+    Return,
+)
+from tallystick.network.proofs.payment_details import id_from_uetr
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import broken
+
+PAYING: Final = {
+    "pacs.008.001.08": CustomerTransfer,
+    "pacs.009.001.08": BankTransfer,
+    "pacs.004.001.09": Return,
+    "pacs.004.001.10": Return,
+    "pain.001.001.03": Initiation,
+    "pain.001.001.09": Initiation,
+}
+"""The messages that move money, and their values. Of a pain.001 each order does."""
+
+_MESSAGE: Final = Tag(b"tallystick/iso/message")
+_ANSWER: Final = Tag(b"tallystick/iso/answer")
+_OTHER: Final = Tag(b"tallystick/iso/other-content")
+_STAMP: Final = re.compile(rb"<GrpHdr><MsgId>[^<]*</MsgId><CreDtTm>[^<]*</CreDtTm>")
+_ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
+"""An order is the same whoever submits it and whenever the file was created."""
+
+
+def pays(message: Message) -> bool:
+    """Whether a message of the store is one payment. A pain.001 as a whole is none: its orders are."""
+    return message.name in PAYING and bool(message.canonical)
+
+
+def key_of(message: Message) -> bytes:
+    """32 bytes: for a payment its id on the ledger, for every other message a hash of its sender and its id."""
+    uetr = uetr_in(message)
+    if uetr is not None:
+        return payment_id(message.name, uetr)
+    if isinstance(message.content, Initiation):
+        return file_key_of(message, message.order)
+    return _key(message.name, *_sender(message), message.order)
+
+
+def file_key_of(message: Message, order: int = 0) -> bytes:
+    """Return the key of the pain.001 that a message belongs to, or of an order in it."""
+    content = message.content
+    if not isinstance(content, Initiation):
+        broken("only a pain.001 has a file key", name=message.name)
+    return _key("pain.001", debited_account(content) or "", content.message_id, order)
+
+
+def debited_account(orders: Initiation) -> str | None:
+    """Return the account that the first batch debits, normalised; None if there is no batch.
+
+    It identifies the customer: names are neither unique nor stable.
+    """
+    if not orders.batches:
+        return None
+    account = orders.batches[0].debtor_account
+    return (account.iban or account.number or "").strip().upper()
+
+
+def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
+    """Return the key that earlier releases gave to a pain.001, or to an order without a UETR.
+
+    They identified the customer by the initiating party. Stores and the ledger still hold such
+    keys. Returns None for every other message.
+
+    Args:
+        order: Return the key of the order at this position in the same pain.001 instead.
+    """
+    if not isinstance(message.content, Initiation) or uetr_in(message) is not None:
+        return None
+    return _key("pain.001.001.09", *_sender(message), message.order if order is None else order)
+
+
+def keys_of(message: Message) -> tuple[bytes, ...]:
+    """Return every key under which the message is stored unless it conflicts with another one."""
+    legacy = legacy_key_of(message)
+    return (key_of(message),) if legacy is None else (key_of(message), legacy)
+
+
+def _key(name: str, sender: str, message_id: str, order: int) -> bytes:
+    key = _MESSAGE.hash(repr((name, sender, message_id, order)).encode())
+    # An order without a UETR travels under one that is made here, and a return or a recall names that one.
+    return payment_id(name, uetr_for(key)) if order else key
+
+
+def said_in(message: Message) -> bytes:
+    """Return a hash that is equal for a message and its repetition. A payment is the same under another message id and time of creation: many
+    systems write these anew with each attempt, and would pay again if they heard RJCT."""
+    if not pays(message):
+        return message.content_hash
+    stamp = _ORDER_HEADER if message.order else _STAMP
+    return _OTHER.hash(stamp.sub(b"", message.canonical, count=1))
+
+
+def payment_id(name: str, uetr: str) -> bytes:
+    """The id on the ledger of a payment of this kind."""
+    plain = id_from_uetr(uetr)
+    if name[:8] in ("pacs.008", "pain.001"):
+        return plain
+    return name[:8].encode().ljust(16, b"\0") + plain[16:]
+
+
+def payment_ids(uetr: str) -> list[bytes]:
+    """The ids of all payments that a UETR can stand for."""
+    return list(dict.fromkeys(payment_id(name, uetr) for name in PAYING))
+
+
+def uetr_in(message: Message) -> str | None:
+    """The UETR of the payment that a message orders; None if it orders none, or names none."""
+    match message.content:
+        case CustomerTransfer(ids=ids) | BankTransfer(ids=ids):
+            return ids.uetr
+        case Return(original=original):
+            return original.ids.uetr
+        case Initiation(batches=batches) if message.order:
+            return batches[0].orders[0].ids.uetr
+    return None
+
+
+def uetr_for(key: bytes) -> str:
+    """A UETR for a payment that has none, the same each time."""
+    bare = UUID(bytes=key[16:32])
+    return str(UUID(int=bare.int, version=4))
+
+
+def key_of_other_content(key: bytes, message: Message) -> bytes:
+    """The key of a message that says something else under the key of an earlier one."""
+    return _OTHER.hash(key + said_in(message))
+
+
+def answer_number(key: bytes, which: str) -> str:
+    """An answer's own id, 32 characters: the same if the answer has to be made again."""
+    return _ANSWER.hash(key + which.encode()).hex()[:32]
+
+
+def _sender(message: Message) -> tuple[str, str]:
+    """Who sends a message, and what he calls it."""
+    content = message.content
+    if content is None:
+        broken("a message with faults has no key", name=message.name)
+    by = None if message.header is None else message.header.sender
+    match content:
+        case Initiation(initiator=initiator):
+            return _named(initiator), content.message_id
+        case Recall(assigner=assigner) | RecallResolution(assigner=assigner):
+            return _named(assigner), content.message_id
+    return ("" if by is None else _named(by)), content.message_id
+
+
+def _named(side: Agent | Party) -> str:
+    member = side.member_id if isinstance(side, Agent) else "/".join(side.other_ids)
+    return side.bic or side.lei or member or side.name or ""

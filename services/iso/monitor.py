@@ -1,0 +1,58 @@
+"""Periodic upkeep of a running gateway: renews its lease and checks its token and key."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store_ownership
+from tallystick.services.iso.identity import credential_error
+from tallystick.services.iso.worker import Working
+from tallystick.wallet.client import Wallet
+
+EVERY_S: Final = 5.0
+"""The pause between two checks. With a slow check it must stay below `ownership.LEASE_MS`."""
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(frozen=True, slots=True)
+class Monitor:
+    """Runs alongside the gateway's work."""
+
+    database: Database
+    wallet: Wallet
+    working: Working
+    holder: bytes
+    now_ms: Callable[[], int]
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await self.check()
+            await asyncio.sleep(EVERY_S)
+
+    async def check(self) -> None:
+        """Renew the lease, and report a refused token or key in the log and in `/readyz`.
+
+        Raises:
+            OperationalError: Another gateway has taken over the store.
+        """
+        try:
+            is_ours = await self.database.write(store_ownership.renew, self.holder, self.now_ms())
+        except OperationalError:  # the work reports an unavailable store
+            is_ours = True
+        if not is_ours:
+            raise OperationalError("another gateway has taken over the store: run only one")
+        error = await credential_error(self.wallet)
+        if error is None or error == self.working.credential_error:
+            return
+        self.working.credential_error = error
+        if error:
+            log.error("cannot pay", why=error)
+        else:
+            log.info("the nodes accept the token and key again")

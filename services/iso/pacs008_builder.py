@@ -1,0 +1,145 @@
+"""Makes the payment between banks that follows from a customer's order: a pacs.008 with everything that the order says of payer, payee and purpose.
+
+It is cut from the order's canonical form, element by element, so nothing is lost that no value of ours has. The same order always gives the same bytes.
+"""
+
+import re
+from datetime import datetime
+from html import unescape
+from typing import Final
+
+from tallystick.network.iso20022.business_rules import address_faults
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.values import Agent
+from tallystick.network.iso20022.versions import PAIN_001_2009, converted_from_2009
+from tallystick.network.iso20022.xml_writer import agent, branch, document, leaf, moment
+from tallystick.services.iso.interbank.sender import NotHanded
+from tallystick.services.iso.message_ids import uetr_for, uetr_in
+
+NAME: Final = "pacs.008.001.08"
+
+_TAG: Final = re.compile(r"<(/?)([A-Za-z0-9]+)[^<>]*>")
+_ADDRESS: Final = re.compile(r"<PstlAdr>(?!<Nm>).*?</PstlAdr>", re.DOTALL)
+_COPIED: Final = (
+    "IntrmyAgt1", "IntrmyAgt1Acct", "IntrmyAgt2", "IntrmyAgt2Acct", "IntrmyAgt3", "IntrmyAgt3Acct",
+    "UltmtDbtr", "InitgPty", "Dbtr", "DbtrAcct", "DbtrAgt", "DbtrAgtAcct",
+    "CdtrAgt", "CdtrAgtAcct", "Cdtr", "CdtrAcct", "UltmtCdtr",
+    "InstrForCdtrAgt", "Purp", "RgltryRptg", "Tax", "RltdRmtInf", "RmtInf",
+)  # fmt: skip
+"""The elements that are alike in both messages, in the order of the pacs.008."""
+_PAYMENT_TYPE: Final = ("InstrPrty", "SvcLvl", "LclInstrm", "CtgyPurp")
+_IDENTIFIED: Final = re.compile(r"<(?:BICFI|ClrSysMmbId)>")
+_NOT_PROVIDED: Final = "<FinInstnId><Othr><Id>NOTPROVIDED</Id></Othr></FinInstnId>"
+
+Elements = dict[str, list[str]]
+
+
+def transfer_of(
+    order: Message,
+    by: Writer,
+    key: bytes,
+    came: datetime,
+    instructed: Agent | None = None,
+    creditor_agent: Agent | None = None,
+) -> Message | NotHanded:
+    """Return the pacs.008 for one order of a pain.001, or why there is none.
+
+    Args:
+        by: The payer's bank.
+        key: The payment's id.
+        came: When the order was received, in the network's time zone.
+        instructed: The bank that is paid, if it is not the payee's bank.
+        creditor_agent: The payee's bank, used if the order does not identify it.
+    """
+    said = _elements_of(order)
+    for tag, known in (("DbtrAgt", by.agent), ("CdtrAgt", creditor_agent)):
+        if not _IDENTIFIED.search("".join(said.get(tag, []))) and (written := agent(tag, known)):
+            said[tag] = [written]
+    said.setdefault("CdtrAgt", [branch("CdtrAgt", _NOT_PROVIDED)])
+    ids = children(said["PmtId"][0])
+    currency, amount = _amount(said["Amt"][0])
+    header = branch(
+        "GrpHdr",
+        leaf("MsgId", key.hex()[-32:]),
+        moment("CreDtTm", came),
+        leaf("NbOfTxs", "1"),
+        branch("SttlmInf", leaf("SttlmMtd", "CLRG")),
+    )
+    paid = branch(
+        "CdtTrfTxInf",
+        branch(
+            "PmtId",
+            *ids.get("InstrId", []),
+            *ids["EndToEndId"],
+            leaf("UETR", uetr_in(order) or uetr_for(key), 36),
+        ),
+        *said["PmtTpInf"],
+        f'<IntrBkSttlmAmt Ccy="{currency}">{amount}</IntrBkSttlmAmt>',
+        leaf("IntrBkSttlmDt", came.date().isoformat()),
+        *said.get("ChrgBr", ["<ChrgBr>SLEV</ChrgBr>"]),
+        agent("InstgAgt", by.agent),
+        agent("InstdAgt", instructed) or _renamed(said["CdtrAgt"][0], "InstdAgt"),
+        *("".join(said.get(tag, [])) for tag in _COPIED),
+    )
+    text = document(NAME, branch("FIToFICstmrCdtTrf", header, paid))
+    (made,) = read([text.encode()])
+    if made.faults:
+        return NotHanded(
+            "FF01", f"No payment between banks follows from the order: {made.faults[0]}"
+        )
+    return made
+
+
+def _elements_of(order: Message) -> Elements:
+    """Return the elements of an order in their 2019 form. Its own override those of its batch."""
+    text = order.canonical.decode()
+    if order.name == PAIN_001_2009:
+        text = _ADDRESS.sub(_if_valid, converted_from_2009(text))
+    head = children(children(text)["CstmrCdtTrfInitn"][0])
+    batch = children(head["PmtInf"][0])
+    payment = children(batch["CdtTrfTxInf"][0])
+    kinds = children("".join(batch.get("PmtTpInf", [])))
+    kinds |= children("".join(payment.get("PmtTpInf", [])))
+    kind = branch("PmtTpInf", *("".join(kinds.get(tag, [])) for tag in _PAYMENT_TYPE))
+    initiator = children(head["GrpHdr"][0])["InitgPty"]
+    return batch | payment | {"InitgPty": initiator, "PmtTpInf": [kind]}
+
+
+def _if_valid(address: re.Match[str]) -> str:
+    """Return an address, or nothing if it is unstructured: interbank messages forbid those."""
+    parts = children(address[0])
+    town, country, lines = (
+        [unescape(_TAG.sub("", each)) for each in parts.get(tag, [])]
+        for tag in ("TwnNm", "Ctry", "AdrLine")
+    )
+    faults = address_faults("".join(town) or None, "".join(country) or None, lines)
+    return "" if any(faults) else address[0]
+
+
+def children(element: str) -> dict[str, list[str]]:
+    """The elements directly within an element of a canonical document, by name, each as its text."""
+    found: dict[str, list[str]] = {}
+    depth, begin = 0, 0
+    for tag in _TAG.finditer(element):
+        if not tag[1]:
+            depth += 1
+            if depth == 2:
+                begin = tag.start()
+            continue
+        if depth == 2:
+            found.setdefault(tag[2], []).append(element[begin : tag.end()])
+        depth -= 1
+    return found
+
+
+def _amount(element: str) -> tuple[str, str]:
+    """Currency and amount as the order writes them."""
+    said = re.search(r'Ccy="([A-Z]{3})">([0-9.]+)<', element)
+    return ("", "") if said is None else (said[1], said[2])
+
+
+def _renamed(element: str, tag: str) -> str:
+    """The same content under another name."""
+    begin, end = element.index(">") + 1, element.rindex("</")
+    return f"<{tag}>{element[begin:end]}</{tag}>"

@@ -1,0 +1,106 @@
+"""Payments as the books have them, found by their ids: whom a return goes to, whose bank a recall is for, whether money came back."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from sqlalchemy import select, true
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.tables import id_end
+
+SAME_ID_MAX = 100
+"""Payments looked at for one id: any account may use it."""
+_LEAVE_THE_ID = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
+"""A transaction that is rejected for one of these reasons does not use its id."""
+
+
+@dataclass(frozen=True, slots=True)
+class Booked:
+    """A payment that has settled."""
+
+    payer: bytes
+    payer_bank: int | None
+    payee: bytes
+    payee_bank: int | None
+    asset: str
+    amount_minor: int
+    position: int
+
+    @property
+    def place(self) -> Place:
+        return place_at(self.position)
+
+
+def settled(look: Look, ids: Sequence[bytes], paid_by: bytes | None = None) -> list[Booked]:
+    """The payments that have settled under any of these ids, the newest first. `paid_by`: only those of this account."""
+    payments, assets = look.tables.payments.c, look.tables.assets.c
+    payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
+    found = look.connection.execute(
+        select(
+            payer.c.account,
+            payer.c.participant,
+            payee.c.account,
+            payee.c.participant,
+            assets.code,
+            payments.amount_minor,
+            payments.position,
+        )
+        .join(payer, payer.c.number == payments.payer)
+        .join(payee, payee.c.number == payments.payee)
+        .join(look.tables.assets, assets.number == payments.asset)
+        .where(
+            payments.id_end.in_([id_end(each) for each in ids]),
+            payments.id.in_(ids),
+            payments.status == int(Status.SETTLED),
+            true() if paid_by is None else payer.c.account == paid_by,
+        )
+        .order_by(payments.position.desc())
+        .limit(SAME_ID_MAX)
+    )
+    return [Booked(*row) for row in found]
+
+
+class IdUse(NamedTuple):
+    """The outcome of the transaction that used an id."""
+
+    status: int
+    reason: int
+    position: int
+    payee: bytes | None
+    asset: str | None
+    amount_minor: int | None
+    request: bytes | None
+
+
+def use_of_id(look: Look, account: bytes, id_: bytes) -> IdUse | None:
+    """Return the settled outcome under an account's id, or else the newest one that used the id."""
+    payments, assets = look.tables.payments.c, look.tables.assets.c
+    payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
+    found = look.connection.execute(
+        select(
+            payments.status,
+            payments.reason,
+            payments.position,
+            payee.c.account,
+            assets.code,
+            payments.amount_minor,
+            payments.request,
+        )
+        .select_from(look.tables.payments)
+        .join(payer, payer.c.number == payments.payer)
+        .outerjoin(payee, payee.c.number == payments.payee)
+        .outerjoin(look.tables.assets, assets.number == payments.asset)
+        .where(
+            payments.id_end == id_end(id_),
+            payments.id == id_,
+            payer.c.account == account,
+            payments.reason.not_in([reason.number for reason in _LEAVE_THE_ID]),
+        )
+        .order_by(payments.status != int(Status.SETTLED), payments.position.desc())
+        .limit(1)
+    ).one_or_none()
+    return None if found is None else IdUse(*found)

@@ -1,0 +1,62 @@
+"""The hub's messages that concern somebody, for whoever asks about himself, and how they are deleted.
+
+The ledger and the books remember the ids of payments for good, so a payment whose message was deleted is not made again.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.services.iso import store
+from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of, unsealed
+from tallystick.services.iso.subject_reassignment import new_people
+from tallystick.services.iso.tables import ANSWERS, MESSAGES
+from tallystick.services.personal_data.record_kinds import Kind, Record, Separation, Somebody
+from tallystick.services.personal_data.tables import linked, relink
+from tallystick.services.personal_data.vault import Vault
+
+
+def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+    rows = store.found(connection, linked(connection, store.KIND, somebody.ids)).values()
+    ordered = sorted(rows, key=lambda row: row.number)
+    messages = unsealed(vault, ((row.people, row.sealed) for row in ordered))
+    for row, message in zip(ordered, messages, strict=True):
+        if message is not None:
+            says = {"message": message.name, "payment": row.key.hex()}
+            yield Record(row.came_ms, says | {"document": message.canonical.decode()})
+
+
+def _erase(connection: Connection, somebody: Somebody) -> int:
+    keys = linked(connection, store.KIND, somebody.ids)
+    store.forget(connection, keys)
+    return len(keys)
+
+
+def _reassign(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = store.found(connection, linked(connection, store.KIND, list(separation.ids)))
+    messages = unsealed(vault, ((row.people, row.sealed) for row in rows.values()))
+    documents = {
+        key: (people_of(row.people), message.canonical)
+        for (key, row), message in zip(rows.items(), messages, strict=True)
+        if message is not None
+    }
+    for key, new in new_people(separation, documents).items():
+        row, old = rows[key], documents[key][0]
+        sealed = vault.reseal(old, new, row.sealed, PURPOSE)
+        connection.execute(
+            update(MESSAGES)
+            .where(MESSAGES.c.key == key)
+            .values(people=b"".join(new), sealed=sealed)
+        )
+        for answer in connection.execute(
+            select(ANSWERS).where(ANSWERS.c.message == row.number)
+        ).all():
+            sealed = vault.reseal(old, new, answer.sealed, ANSWER)
+            connection.execute(
+                update(ANSWERS).where(ANSWERS.c.id == answer.id).values(sealed=sealed)
+            )
+        relink(connection, store.KIND, key, new)
+
+
+HUB_RECORDS: Final = Kind("messages to the hub", _about, _erase, reassign=_reassign)

@@ -1,0 +1,117 @@
+"""Carries the response to a recall (camt.029) from the payee's bank to the payer's bank.
+
+The response travels as a notice whose id begins with a digest of the payment's id. The payer's
+gateway finds it by that prefix, and ends the recall if the response declines it.
+"""
+
+import asyncio
+from typing import Final
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.values import (
+    Reason,
+    RecalledPayment,
+    RecallResolution,
+    ResolvedPayment,
+)
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import present
+from tallystick.services.books.database import Database
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.iso.interbank import store as passed
+from tallystick.services.iso.interbank.sender import Told
+from tallystick.services.iso.interbank.tables import PASSED
+from tallystick.services.iso.message_ids import payment_id
+from tallystick.services.iso.payment_lookup import settled
+from tallystick.services.personal_data.vault import Vault
+
+DECLINED: Final = "RJCR"
+RESPONSES_MAX: Final = 100
+"""Responses about one payment that are read. A recall normally gets one or two."""
+
+_PREFIX: Final = Tag(b"tallystick/iso/recall-response")
+_PREFIX_BYTES: Final = 16
+
+
+def notices_for(
+    look: Look, own_bank: int, key: bytes, message: Message, resolution: RecallResolution
+) -> tuple[int, list[Told]] | str:
+    """Return the payer's bank and the notices to send to it, or why there are none.
+
+    Args:
+        key: The key of the camt.029 in the store.
+    """
+    banks: set[int] = set()
+    notices = {}
+    for payment in resolution.payments:
+        uetr = payment.original.ids.uetr or ""
+        received = _first_received(look, own_bank, uetr)
+        if received is None:
+            return f"No payment with the UETR {uetr} was received from another bank."
+        bank, id_ = received
+        banks.add(bank)
+        notices[id_] = Told(_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
+    if len(banks) > 1:
+        return "The payments came from different banks: send one camt.029 for each bank."
+    return banks.pop(), list(notices.values())
+
+
+def _first_received(look: Look, own_bank: int, uetr: str) -> tuple[int, bytes] | None:
+    """Return the bank and id of the first payment under a UETR, which others may have copied."""
+    received = [
+        (each.position, each.payer_bank, id_)
+        for id_ in (payment_id(name, uetr) for name in ("pacs.008", "pacs.009"))
+        for each in settled(look, [id_])
+        if each.payee_bank == own_bank and each.payer_bank not in (None, own_bank)
+    ]
+    if not received:
+        return None
+    _, bank, id_ = min(received)
+    return present(bank, "a received payment has no bank"), id_
+
+
+async def refusal_of(
+    database: Database,
+    vault: Vault,
+    bank: int,
+    payment: bytes,
+    recalled: RecalledPayment,
+    recalled_ms: int,
+) -> Reason | None:
+    """Return why the payee's bank has declined a recall, or None if it has not.
+
+    Args:
+        bank: The payee's bank.
+        payment: The payment's id on the ledger.
+        recalled_ms: When the recall was received. Earlier responses answered another recall.
+    """
+    rows = await database.read(_responses, bank, payment)
+    newer = [row for row in rows if row.word.taken_ms >= recalled_ms]
+    for notice in await asyncio.to_thread(passed.unsealed, vault, newer):
+        content = None if notice is None else read([notice.document])[0].content
+        for each in content.payments if isinstance(content, RecallResolution) else ():
+            if each.status == DECLINED and _answers(each, recalled):
+                return each.reasons[0] if each.reasons else Reason(None, ())
+    return None
+
+
+def refusal_text(reason: Reason) -> str:
+    """Return the explanation for the bank that asked for the recall."""
+    return " ".join(("The payee's bank has declined the recall.", *reason.texts))
+
+
+def _answers(response: ResolvedPayment, recalled: RecalledPayment) -> bool:
+    cases = {each.case_id for each in (response.case, recalled.case) if each is not None}
+    return response.original.ids.uetr == recalled.original.ids.uetr and len(cases) < 2
+
+
+def _responses(connection: Connection, bank: int, payment: bytes) -> list[passed.Row]:
+    first = passed.Key(passed.Side.GOT, bank, _prefix(payment)).raw
+    wanted = select(PASSED).where(PASSED.c.key.between(first, first + b"\xff" * _PREFIX_BYTES))
+    return [passed.row_of(row) for row in connection.execute(wanted.limit(RESPONSES_MAX))]
+
+
+def _prefix(payment: bytes) -> bytes:
+    return _PREFIX.hash(payment)[:_PREFIX_BYTES]

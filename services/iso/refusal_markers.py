@@ -1,0 +1,110 @@
+"""Records the gateway's refusals on the ledger, where a restore of the store cannot undo them.
+
+Before the gateway reports RJCT or CNCL for a payment that the ledger has not seen, it uses up the
+payment's id with a marker (`wallet.core.marker_transactions`). If a payment under that id is still in flight,
+for example from a process whose store was lost, the ledger decides which of the two is first.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.iso.duplicate_check import Earlier, PaidBefore, unknown
+from tallystick.services.iso.payment_status import RECALLED, Verdict, refusal_note, rejected
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import marker
+from tallystick.wallet.core.outcomes import Interim, Rejected
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import WalletError
+
+RECORD_S: Final = 10.0
+"""How long one attempt waits for the ledger. An unrecorded refusal is tried again later."""
+
+
+class Refusals:
+    """Refuses and cancels the payments of one account."""
+
+    def __init__(self, wallet: Wallet, before: PaidBefore, valid_for_ms: int) -> None:
+        self._wallet = wallet
+        self._before = before
+        self._valid_for_ms = valid_for_ms
+
+    async def record(
+        self, refusals: Mapping[bytes, Verdict], asked_ms: int
+    ) -> dict[bytes, Earlier]:
+        """Use up payment ids, and return the transaction that has each id afterwards.
+
+        Args:
+            refusals: The refusal for each id. `PaidBefore` must have found the ids unused.
+            asked_ms: The time just before that lookup. Deadlines count from it, so that the ledger
+                still reserves any id that was used since.
+        """
+        notes = {id_: refusal_note(verdict) for id_, verdict in refusals.items()}
+        return await self._mark(notes, asked_ms, refusals)
+
+    async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, Earlier]:
+        """Use up the unused ids with these notes, and return the transaction that has each id."""
+        asked_ms = self._wallet.now_ms()
+        used = await self._before.among(list(notes))
+        unused = {id_: note for id_, note in notes.items() if id_ not in used}
+        return used | await self._mark(unused, asked_ms, {})
+
+    async def _mark(
+        self, notes: Mapping[bytes, bytes], asked_ms: int, verdicts: Mapping[bytes, Verdict]
+    ) -> dict[bytes, Earlier]:
+        if not notes:
+            return {}
+        markers = await asyncio.to_thread(self._markers, notes, asked_ms)
+        ends = await self._wallet.submit_many(markers, timeout_s=RECORD_S)
+        found: dict[bytes, Earlier] = {}
+        taken = []
+        for (id_, note), end in zip(notes.items(), ends, strict=True):
+            reason = end.reason if isinstance(end, Rejected) else None
+            if reason is RejectReason.SAME_ACCOUNT:
+                found[id_] = Earlier(verdicts.get(id_) or rejected(reason), note=note)
+                continue
+            why = end.sentence if isinstance(end, WalletError) else str(end)
+            found[id_] = unknown(f"The ledger has not confirmed the payment's status: {why}")
+            if reason is RejectReason.ID_TAKEN:
+                taken.append(id_)
+        return found | await self._before.among(taken)
+
+    async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, Earlier]:
+        """Like `record`, but look the ids up first and leave the used ones alone."""
+        asked_ms = self._wallet.now_ms()
+        used = await self._before.among(list(refusals))
+        unused = {id_: verdict for id_, verdict in refusals.items() if id_ not in used}
+        return used | await self.record(unused, asked_ms)
+
+    async def cancel(self, id_: bytes) -> Earlier:
+        """Stop a payment unless it has settled, and return the transaction that has its id."""
+        wallet = self._wallet
+        earlier = (await self.refuse({id_: RECALLED}))[id_]
+        if not earlier.verdict.is_held:
+            return earlier
+        with suppress(WalletError):  # the lookup below reports whether it is still held
+            held = await wallet.resolve(wallet.account, PaymentId(id_))
+            if isinstance(held, Interim):
+                await wallet.cancel(held, timeout_s=RECORD_S)
+        return (await self._before.among([id_])).get(id_, earlier)
+
+    def _markers(self, notes: Mapping[bytes, bytes], asked_ms: int) -> list[Signed]:
+        wallet = self._wallet
+        asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
+        drafts = (
+            marker(
+                wallet.terms,
+                account=wallet.account,
+                id_=PaymentId(id_),
+                note=note,
+                asset=asset,
+                amount_minor=1,
+                now_ms=asked_ms,
+                valid_for_ms=self._valid_for_ms,
+            )
+            for id_, note in notes.items()
+        )
+        return [wallet.sign(draft) for draft in drafts]

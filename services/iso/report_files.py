@@ -1,0 +1,66 @@
+"""Writes reports of an account into a folder, for people who ask for them by command."""
+
+import asyncio
+from datetime import date, datetime
+from pathlib import Path
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.config import load_config
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.queries.name_lookup import participant_of
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.iso.account_ids import account_numbered
+from tallystick.services.iso.account_reports import Reporter
+from tallystick.services.iso.message_lookup import StoredMessages
+from tallystick.services.iso.report_entries import Nothing
+from tallystick.services.iso.report_requests import KINDS
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+
+async def write_reports(
+    source: Path, account: str, day: date, kind: str, folder: Path, bic: str, now: datetime
+) -> list[Path]:
+    """Write the files of one day, and return them. `source`: books.toml. `Refused` says why there is no report, `OperationalError` what is wrong
+    with the books, and `OSError` with the folder."""
+    config = load_config(source)
+    try:
+        genesis = NetworkFile.load(config.network).genesis
+    except BadFile as error:
+        raise OperationalError(f"{source}: network: {error}") from None
+    database, vault = open_books(config, source), open_vault(config, source)
+    try:
+        books = Books(database, genesis)
+        holder, bank = await books.ask(_holder, account)
+        name = next((each.name for each in genesis.participants if each.id == bank), None)
+        by = Writer(bic or None, None, None, name)
+        chain = chain_of(genesis_hash(genesis))
+        own = account_id(chain, ParticipantId(bank), 0)
+        known = StoredMessages(vault, bank, own, bic) if vault.keys.exists() else Nothing()
+        reporter = Reporter(books, bank, by, zone_of(config.time_zone), known)
+        await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
+        files = []
+        async for file in reporter.day(KINDS[kind], holder, day, now):
+            files.append(folder / file.name)
+            await asyncio.to_thread(write_output, files[-1], file.content)
+        return files
+    finally:
+        vault.close()
+        await database.close()
+
+
+def _holder(look: Look, named: str) -> tuple[bytes, int]:
+    """An account and its bank. `Refused(NOT_FOUND)` if there is none."""
+    account = account_numbered(look, named.strip()) or parse_account(named)
+    bank = participant_of(look, account)
+    if bank is None:
+        raise Refused(RejectReason.NOT_FOUND, f"There is no account {named} in the books.")
+    return account, bank

@@ -1,0 +1,128 @@
+"""Answers a camt.060: the reports that it asks for, or an admi.002 that says why there is none.
+
+Only accounts of our own bank are told of. A request without an account is about the bank's own one. Not here: what a report says (`account_reports`).
+"""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from hashlib import sha256
+from typing import Final
+
+from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_DAY, Asked
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.status_writer import Writer, not_readable
+from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.queries.periods import day_of
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.iso.account_ids import account_numbered, number_of
+from tallystick.services.iso.account_reports import Reporter, ReportFile
+
+DAYS_MAX: Final = 366
+"""Of one request. Each day is a report of its own."""
+
+KINDS: Final = {name[:8]: name for name in (WITHIN_DAY, CLOSED_DAY, SINGLE)}
+"""By what people ask for, with or without the version."""
+
+
+class _Declined(Exception):
+    """Why there is no report: a code, a sentence, and the element at fault."""
+
+    def __init__(self, code: str, sentence: str, element: str) -> None:
+        super().__init__(sentence)
+        self.code = code
+        self.sentence = sentence
+        self.element = element
+
+
+@dataclass(frozen=True, slots=True)
+class _Found:
+    """What a request means."""
+
+    name: str
+    account: bytes
+    first: date
+    last: date
+
+
+async def reports_asked(
+    reporter: Reporter, about: Message, now: datetime
+) -> AsyncIterator[ReportFile]:
+    """Yield the answers to a camt.060, each as a file: for every report that it asks for its pages, or one refusal."""
+    request = about.content
+    if not isinstance(request, ReportRequest):
+        raise TypeError(f"a {about.name} asks for no report")
+    asked = Asked(request.message_id, about.name, request.created)
+    for number, wish in enumerate(request.reports, 1):
+        place = f"AcctRptgReq/RptgReq[{number}]"
+        try:
+            found = await reporter.books.ask(_understood, reporter, wish)
+            day = found.first
+            while day <= found.last:
+                async for file in reporter.day(
+                    found.name, found.account, day, now, asked, about.header
+                ):
+                    yield file
+                day += timedelta(days=1)
+        except _Declined as why:
+            yield _refusal(
+                reporter.by, about, number, why.code, why.sentence, f"{place}/{why.element}", now
+            )
+        except Refused as why:
+            yield _refusal(reporter.by, about, number, "NARR", why.detail, place, now)
+
+
+def _refusal(
+    by: Writer, about: Message, number: int, code: str, sentence: str, place: str, now: datetime
+) -> ReportFile:
+    digest = sha256(about.content_hash + number.to_bytes(4)).hexdigest()[:24]
+    message_id = f"060-{digest}"
+    reference = about.reference or ""
+    content = not_readable(by, reference, code, sentence, place, now, message_id, about.header)
+    return ReportFile(message_id, content)
+
+
+def _understood(look: Look, reporter: Reporter, wish: AskedReport) -> _Found:
+    name = KINDS.get(wish.message_name[:8])
+    if name is None or wish.message_name not in (name, name[:8]):
+        known = ", ".join(KINDS.values())
+        raise _Declined("NARR", f"{wish.message_name} is none of {known}.", "ReqdMsgNmId")
+    today = day_of(look.as_of.time_ms, reporter.zone)
+    newest = today - timedelta(days=1) if name == CLOSED_DAY else today
+    first = wish.first_day or newest
+    last = min(wish.last_day or (newest if wish.first_day else first), newest)
+    if first > newest:
+        what = "is not over" if name == CLOSED_DAY else "has not begun"
+        raise _Declined("DT01", f"{first} {what} in the books.", "RptgPrd")
+    if last < first:
+        raise _Declined("DT01", f"The period ends before it begins, on {first}.", "RptgPrd")
+    if (last - first).days >= DAYS_MAX:
+        raise _Declined("DT01", f"The period has more than {DAYS_MAX} days.", "RptgPrd")
+    return _Found(name, _account(look, reporter, wish.account), first, last)
+
+
+def _account(look: Look, reporter: Reporter, asked: Account | None) -> bytes:
+    """The account of our bank that is meant: by what our own store calls it, by its number or by its alias on the ledger."""
+    if asked is None:
+        return account_numbered(look, number_of(reporter.bank, 0)) or b""
+    account = (
+        reporter.known.account(look.connection, asked)
+        or account_numbered(look, asked.number or "")
+        or _alias(asked)
+    )
+    try:
+        own_account(look, reporter.viewer, account or b"")
+    except Refused:
+        shown = asked.iban or asked.number
+        raise _Declined("AC01", f"{shown} is no account of this bank.", "Acct") from None
+    return account or b""
+
+
+def _alias(asked: Account) -> bytes | None:
+    try:
+        return parse_account(asked.alias or "")
+    except Refused:
+        return None

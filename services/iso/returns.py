@@ -1,0 +1,82 @@
+"""Counts a return (pacs.004) and the SDK's refunds against the same payment.
+
+The refunds of a payment use a numbered sequence of ids (`wallet.core.refund_ids`). A return has an id
+of its own, so the gateway first reserves its amount with a marker under the next id of that
+sequence. The ledger gives each id to one transaction, so a concurrent refund sees the reservation,
+or the gateway sees the refund. `wallet.payment_requests.gateway_returns` is the SDK's side.
+"""
+
+from typing import Final
+
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.iso.duplicate_check import PaidBefore
+from tallystick.services.iso.payment_lookup import Booked
+from tallystick.services.iso.payment_status import OPEN, REJECTED, Verdict, refused
+from tallystick.services.iso.refusal_markers import RECORD_S
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import marker
+from tallystick.wallet.core.outcomes import Rejected
+from tallystick.wallet.core.refund_ids import refund_id
+from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
+
+WRONG_AMOUNT: Final = "AM09"
+
+
+class Returns:
+    """Checks and reserves the amounts that one account returns."""
+
+    def __init__(self, wallet: Wallet, before: PaidBefore) -> None:
+        self._wallet = wallet
+        self._before = before
+
+    async def reserve(self, id_: bytes, original: Booked, amount: Amount) -> Verdict | None:
+        """Return None if the return with this id may be paid, or else why not.
+
+        The gateway can reserve only in its own account. For a payment to another account of the
+        bank, it counts the refunds that the ledger has so far.
+        """
+        wallet, place = self._wallet, original.place
+        if amount.currency != original.asset:
+            return refused(WRONG_AMOUNT, f"The payment was made in {original.asset}.")
+        asked_ms = wallet.now_ms()
+        left_minor, reserved_minor = original.amount_minor, 0
+        for number in range(REFUNDS_MAX):
+            slot = refund_id(place.height, place.index, number)
+            used = (await self._before.among([slot], AccountId(original.payee))).get(slot)
+            if used is None:
+                break
+            if used.is_unknown:
+                return used.verdict
+            if used.note == id_:
+                reserved_minor = max(reserved_minor, used.amount_minor or 0)
+            elif used.verdict.status != REJECTED:  # a held refund may still settle
+                left_minor -= used.amount_minor or 0
+        else:
+            return refused("NARR", f"The payment already has {REFUNDS_MAX} refund attempts.")
+        if amount.minor > left_minor:
+            left = f"{wallet.terms.text(max(0, left_minor), original.asset)} {original.asset}"
+            text = f"The return exceeds what is left of the payment after refunds: {left}."
+            return refused(WRONG_AMOUNT, text)
+        if original.payee != wallet.account or reserved_minor >= amount.minor:
+            return None
+        return await self._mark(slot, id_, amount, asked_ms)
+
+    async def _mark(
+        self, slot: PaymentId, id_: bytes, amount: Amount, asked_ms: int
+    ) -> Verdict | None:
+        wallet = self._wallet
+        draft = marker(
+            wallet.terms,
+            account=wallet.account,
+            id_=slot,
+            note=id_,
+            asset=amount.currency,
+            amount_minor=amount.minor,
+            now_ms=asked_ms,
+        )
+        (end,) = await wallet.submit_many([wallet.sign(draft)], timeout_s=RECORD_S)
+        if isinstance(end, Rejected) and end.reason is RejectReason.SAME_ACCOUNT:
+            return None
+        return Verdict(OPEN, None, "The amount of the return is not reserved yet.")

@@ -1,0 +1,329 @@
+"""`tallystick iso run`: joins the bank's store, its wallet, the folders, and an address."""
+
+import asyncio
+import ctypes
+import fcntl
+import os
+import signal
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import uvloop
+from aiohttp import web
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.metrics import RequestMeters
+from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.http.error_responses import problem
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.middleware import Front, Handler
+from tallystick.server.process.metrics import ProcessMetrics
+from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.services.books.config import BooksConfig, database_url
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.credentials import credentials_of
+from tallystick.services.books.database import Database, open_database, write_once_up
+from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.iso import store_ownership
+from tallystick.services.iso.account_reports import Reporter
+from tallystick.services.iso.api import VOICE, ApiParts, make_iso_app
+from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.duplicate_check import PaidBefore
+from tallystick.services.iso.file_claims import FileClaims
+from tallystick.services.iso.identity import identify
+from tallystick.services.iso.inbox import Inbox
+from tallystick.services.iso.inquiries import Asking
+from tallystick.services.iso.intake import Intake
+from tallystick.services.iso.interbank.atomic_folder import Folder
+from tallystick.services.iso.interbank.composition import HubFiles, open_between
+from tallystick.services.iso.interbank.inbound_delivery import Arriving
+from tallystick.services.iso.message_lookup import StoredMessages
+from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.monitor import Monitor
+from tallystick.services.iso.notifications import Notifier
+from tallystick.services.iso.outbox import FolderOutbox
+from tallystick.services.iso.payment_processor import Ledger, Paying
+from tallystick.services.iso.payment_signer import Signing, longest_hold_ms
+from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.returns import Returns
+from tallystick.services.iso.routing import Destinations
+from tallystick.services.iso.store_setup import prepare_store
+from tallystick.services.iso.token_file import TokenFile
+from tallystick.services.iso.worker import Parts, Working
+from tallystick.services.personal_data.payee_directory import accounts_for
+from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.secret_file import read_secret_text
+
+LOCK: Final = ".hub.lock"
+"""Held by the one hub that works with these folders."""
+
+REQUESTS_PER_S: Final = 500
+"""Of one principal."""
+CACHE_KB: Final = 8 * 1024
+"""Pages that SQLite keeps in memory. Messages are written once and in their order, so more would only hold a large file there."""
+_M_ARENA_MAX: Final = -8
+"""The option of glibc's `mallopt` that bounds the number of heaps."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hub:
+    """What runs."""
+
+    working: Working
+    inbox: Inbox
+    arriving: Arriving | None
+    notifier: Notifier | None
+    server: ApiServer
+    monitor: Monitor
+
+
+def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
+    """Take, pay and answer until SIGTERM. `source`: the configuration's file. `ready` is told the address. Returns the exit code."""
+    _share_one_heap()
+    configure_logging("iso", config.log_level)
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(_live(config, source, ready))
+    finally:
+        LOG.finish()
+    return 0
+
+
+def _share_one_heap() -> None:
+    """Let all threads take memory from one heap, where the C library is glibc. It would give each thread its own, and each of these would in
+    time grow to the size of the largest batch. Python runs one thread at a time, so they seldom wait for each other."""
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(_M_ARENA_MAX, 1)
+
+
+async def _live(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> None:
+    ending, loop = asyncio.Event(), asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, ending.set)
+    async with open_hub(config, source) as hub:
+        address = ""
+        if config.listen:
+            host, _, port = config.listen.rpartition(":")
+            address = f"{host}:{await hub.server.start(host.strip('[]'), int(port))}"
+        tune_collector()
+        ready(address)
+        parts = hub.working, hub.inbox, hub.arriving, hub.notifier, hub.monitor
+        runs = [each.run() for each in parts if each is not None]
+        works = [asyncio.create_task(each) for each in runs]
+        ends = asyncio.create_task(ending.wait())
+        await asyncio.wait([ends, *works], return_when=asyncio.FIRST_COMPLETED)
+        await hub.server.stop()
+        for each in (ends, *works):
+            each.cancel()
+        for end in await asyncio.gather(*works, return_exceptions=True):
+            if isinstance(end, Exception):
+                raise end
+
+
+@asynccontextmanager
+async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
+    """The hub that a configuration describes, ready to run. `OperationalError` says what is wrong with it."""
+    settings = load_books(config.books)
+    async with AsyncExitStack() as stack:
+        vault, database = _open_store(stack, config, settings)
+        wallet = await stack.enter_async_context(_wallet(config, settings))
+        genesis = wallet.network.genesis
+        await write_once_up(database, prepare_store, vault, genesis)
+        books, by = Books(database, genesis), _writer(config)
+        ledger = _ledger(config, wallet, books, vault)
+        bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
+        between = None
+        if config.hand_over:
+            files = HubFiles(config.card, config.card_keys, config.folder / "received")
+            directory = partial(_payees, vault, bank)
+            between = await stack.enter_async_context(
+                open_between(files, settings, books, vault, by, directory)
+            )
+        registry = CollectorRegistry()
+        ProcessMetrics(registry)
+        watch = Watch(registry, database, now_ms)
+        out, pain_002 = Folder(config.folder / "out"), config.order_status == "pain.002"
+        answers = Answers(database, vault, by, out, watch, now_ms, pain_002)
+        routing = Destinations(books, vault, bank, now_ms, by.agent, config.bank_codes)
+        handing = None if between is None else between.passing
+        zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
+        paying = Paying(ledger, database, routing, handing, bank, by, zone, give_up_ms)
+        known = StoredMessages(vault, bank, wallet.account, config.bic)
+        reporter = Reporter(books, bank, by, zone, known)
+        asking = Asking(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
+        parts = Parts(database, vault, paying, answers, asking, now_ms)
+        working = Working(parts, config.open_after_s * 1_000)
+        intake = Intake(database, vault, now_ms, zone, ledger.claims.reused)
+        await intake.begin()
+        await answers.begin()
+        inbox = Inbox(config.folder / "in", intake, answers, working.call)
+        served = ApiParts(
+            bank,
+            database,
+            intake,
+            inbox,
+            answers,
+            working,
+            watch,
+            registry,
+            config.answer_s,
+            config.token,
+            asking.status_from_ledger,
+        )
+        passed = _nowhere if between is None else between.taking.handle
+        server = _server(settings, config, source, served, genesis, passed)
+        arriving = None if between is None else between.arriving
+        notifier = _notifier(config, reporter, wallet.account)
+        if notifier is not None:
+            with suppress(OperationalError, Refused):  # it tries again, and says what is wrong
+                await notifier.start()
+        monitor = Monitor(database, wallet, working, holder, now_ms)
+        yield Hub(working, inbox, arriving, notifier, server, monitor)
+
+
+def _open_store(
+    stack: AsyncExitStack, config: IsoConfig, settings: BooksConfig
+) -> tuple[Vault, Database]:
+    """Lock the folder and open the bank's store. `stack` closes them."""
+    stack.enter_context(_only_one(config.folder))
+    vault = open_vault(settings, config.books)
+    stack.callback(vault.close)
+    # Never a replica: one that is behind would show messages as new or unsigned that are not.
+    url = database_url(settings, config.books.parent.resolve())
+    database = open_database(url, cache_kb=CACHE_KB)
+    stack.push_async_callback(database.close)
+    return vault, database
+
+
+def _writer(config: IsoConfig) -> Writer:
+    """Return the bank's identifiers for the messages that the gateway writes."""
+    return Writer(
+        config.bic or None,
+        config.clearing_system or None,
+        config.member_id or None,
+        config.name or None,
+    )
+
+
+def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Ledger:
+    """Set up the operations on the ledger. `OperationalError` if a validity is too long."""
+    validity_ms = wallet.terms.max_validity_ms
+    valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
+    if valid_for_ms > validity_ms:
+        raise OperationalError(f"valid_for_s: this network allows at most {validity_ms // 1_000}")
+    if config.hold_for_s * 1_000 > longest_ms:
+        raise OperationalError(f"hold_for_s: this network allows at most {longest_ms // 1_000}")
+    hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
+    before = PaidBefore(wallet, books)
+    refusals = Refusals(wallet, before, valid_for_ms)
+    return Ledger(
+        wallet,
+        before,
+        refusals,
+        Returns(wallet, before),
+        Signing(wallet, valid_for_ms, hold_for_ms),
+        FileClaims(before, refusals, books.database, vault),
+    )
+
+
+@asynccontextmanager
+async def _lease(
+    config: IsoConfig, database: Database, wallet: Wallet
+) -> AsyncIterator[tuple[int, bytes]]:
+    """Set the wallet's account and hold the store's lease. Yields the bank and the holder."""
+    configured = AccountId(bytes.fromhex(config.account)) if config.account else None
+    identity = await identify(wallet, configured, await database.read(store_ownership.owner))
+    wallet.own_account = identity.account
+    place = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
+    holder = sha256(place).digest()
+    banks = (each.id for each in wallet.network.genesis.participants if each.id != identity.bank)
+    others = {wallet.terms.root_account(bank) for bank in banks}
+    await database.keep(store_ownership.acquire, identity, others, holder, now_ms())
+    try:
+        yield identity.bank, holder
+    finally:
+        with suppress(OperationalError):  # the lease then expires by itself
+            await database.write(store_ownership.release, holder)
+
+
+def _notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
+    """Who tells of entries, where that is wanted."""
+    if config.entries == "none":
+        return None
+    accounts = frozenset({account}) if config.entries == "account" else None
+    return Notifier(reporter, FolderOutbox(config.folder / "booked"), accounts)
+
+
+def _server(
+    books: BooksConfig,
+    config: IsoConfig,
+    source: Path,
+    parts: ApiParts,
+    genesis: Genesis,
+    passed: Handler,
+) -> ApiServer:
+    """The HTTPS server, with the books' certificate and for whom the books know."""
+    credentials = credentials_of(books, source, chain_of(genesis_hash(genesis)), parts.registry)
+    front = Front(
+        credentials.gate(books.metrics_open),
+        Quotas(REQUESTS_PER_S, 1, 1, time.monotonic, VOICE.nothing_done),
+        RequestMeters(parts.registry),
+        credentials,
+        VOICE,
+    )
+    context = credentials.context(books.tls_certificate, books.tls_key)
+    return ApiServer(make_iso_app(parts, front, passed), context)
+
+
+async def _nowhere(_: web.Request) -> web.Response:
+    return problem(RejectReason.NOT_READY, "This hub shares no messages with other banks' hubs.")
+
+
+def _payees(vault: Vault, bank: int, look: Look, marks: Collection[str]) -> Mapping[str, AccountId]:
+    return accounts_for(look.connection, vault, bank, marks)
+
+
+def _wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
+    try:
+        network = NetworkFile.load(books.network)
+        signer = LocalSigner.from_keystore(config.keystore, read_secret_text(config.password))
+        return Wallet(network, signer, config.account or None, TokenFile(config.token))
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+
+
+@contextmanager
+def _only_one(folder: Path) -> Iterator[None]:
+    """Keep a second hub from working with the same folders. `OperationalError` if one does."""
+    folder.mkdir(parents=True, exist_ok=True)
+    handle = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    except BlockingIOError:
+        raise OperationalError(f"another hub works with {folder}: end it first") from None
+    finally:
+        os.close(handle)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000

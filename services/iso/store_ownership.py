@@ -1,0 +1,97 @@
+"""Binds a store to one gateway, so that two gateways never work on each other's messages.
+
+A store belongs permanently to the bank whose gateway first used it. Within that bank, one process
+at a time holds a lease on it. Functions take a connection first.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from sqlalchemy import Connection, insert, select, update
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso import store
+from tallystick.services.iso.identity import Identity
+from tallystick.services.iso.tables import GATEWAY, MESSAGES
+
+LEASE_MS: Final = 30_000
+"""How long after its last renewal a lease keeps a gateway with another host or folder out."""
+PAYMENTS_INSPECTED: Final = 1_000
+"""How many recent payments identify the owner of a store from an earlier release."""
+
+_OWN_STORE: Final = "give this gateway a books.toml with a database of its own"
+
+
+def owner(connection: Connection) -> Identity | None:
+    """Return the gateway that the store belongs to, if any."""
+    row = connection.execute(select(GATEWAY.c.bank, GATEWAY.c.account)).one_or_none()
+    return None if row is None else Identity(row.bank, AccountId(row.account))
+
+
+def acquire(
+    connection: Connection,
+    identity: Identity,
+    other_banks: Collection[bytes],
+    holder: bytes,
+    now_ms: int,
+) -> None:
+    """Bind the store to this gateway and take the lease.
+
+    Args:
+        other_banks: The root accounts of all other banks.
+        holder: Identifies the host and folder. The folder's lock excludes a second process with
+            the same value, so a restarted gateway need not wait for its own lease to expire.
+
+    Raises:
+        OperationalError: The store belongs to another gateway.
+    """
+    values = {**identity._asdict(), "holder": holder, "renewed_ms": now_ms}
+    row = connection.execute(select(GATEWAY).with_for_update()).one_or_none()
+    if row is None:
+        _check_earlier_payments(connection, identity, other_banks)
+        connection.execute(insert(GATEWAY), {"number": 1, **values})
+        return
+    if row.bank != identity.bank:
+        raise OperationalError(f"the store belongs to the gateway of bank {row.bank}: {_OWN_STORE}")
+    if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
+        raise OperationalError(
+            "another gateway is using the store: stop it first, or if it has crashed,"
+            f" try again in {LEASE_MS // 1_000} seconds"
+        )
+    if row.account != identity.account and store.waiting(connection)[0]:
+        raise OperationalError(_open_messages_of(row.account))
+    connection.execute(update(GATEWAY).values(**values))
+
+
+def renew(connection: Connection, holder: bytes, now_ms: int) -> bool:
+    """Extend the lease. Returns False if another gateway has taken it."""
+    ours = update(GATEWAY).where(GATEWAY.c.holder == holder)
+    return connection.execute(ours.values(renewed_ms=now_ms)).rowcount == 1
+
+
+def release(connection: Connection, holder: bytes) -> None:
+    """Let another gateway of the same bank start immediately."""
+    renew(connection, holder, 0)
+
+
+def _check_earlier_payments(
+    connection: Connection, identity: Identity, other_banks: Collection[bytes]
+) -> None:
+    """Refuse a store from an earlier release if its signed payments are another gateway's."""
+    recent = select(MESSAGES.c.signed).where(MESSAGES.c.signed.is_not(None))
+    recent = recent.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
+    accounts = {decode(raw).account for raw in connection.scalars(recent)}
+    others = sorted(accounts - {identity.account})
+    if identity.account not in accounts and any(each in other_banks for each in others):
+        raise OperationalError(f"the store holds payments of another bank's gateway: {_OWN_STORE}")
+    if others and store.waiting(connection)[0]:
+        raise OperationalError(_open_messages_of(others[0]))
+
+
+def _open_messages_of(account: bytes) -> str:
+    return (
+        f"the store has open messages and was used by the gateway of account {account.hex()}:"
+        f" let that gateway finish them, or {_OWN_STORE}"
+    )

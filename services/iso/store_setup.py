@@ -1,0 +1,16 @@
+"""Creates what is missing of the bank's store, so that the gateway may run before the books."""
+
+from sqlalchemy import Connection
+
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.vault import Vault
+
+
+def prepare_store(connection: Connection, vault: Vault, genesis: Genesis) -> None:
+    """Create or migrate the tables, and bind the store to its key database."""
+    begin_books(connection, genesis)
+    migrate(connection)
+    bind(connection, vault)

@@ -1,0 +1,51 @@
+"""Decides to whom stored messages belong when one person is split into several.
+
+Since format 2 of the key database, a message is encrypted under the key of the IBAN or account
+number that it names, so nothing changes. Older messages may be under a key of the other person.
+"""
+
+import re
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Final, TypeVar
+
+from tallystick.services.personal_data.identifiers import NUMBER_MARK, iban_mark, number_typed
+from tallystick.services.personal_data.record_kinds import Separation
+from tallystick.services.personal_data.vault import PersonId
+
+K = TypeVar("K", bound=Hashable)
+
+_IBAN: Final = re.compile(r"<IBAN>([^<]*)<")
+_NUMBER: Final = re.compile(r"Acct><Id><Othr><Id>([^<]*)<")
+_UETR: Final = re.compile(r"UETR>([0-9a-f-]{36})<")
+
+
+def new_people(
+    separation: Separation, messages: Mapping[K, tuple[Sequence[PersonId], bytes]]
+) -> dict[K, tuple[PersonId, ...]]:
+    """Return the new people of each message whose people change.
+
+    `messages` has the current people and the canonical XML of each. A message that names no
+    account of the group, such as a recall, follows the payment with the same UETR.
+    """
+    texts = {key: document.decode() for key, (_, document) in messages.items()}
+    named = {key: _named(separation, text) for key, text in texts.items()}
+    by_uetr: dict[str, set[PersonId]] = {}
+    for key, text in texts.items():
+        for uetr in _UETR.findall(text):
+            by_uetr.setdefault(uetr, set()).update(named[key])
+    changed = {}
+    for key, (people, _) in messages.items():
+        owners = named[key].union(*(by_uetr[uetr] for uetr in _UETR.findall(texts[key])))
+        if owners and owners != separation.ids.intersection(people):
+            changed[key] = (*sorted(owners), *(id_ for id_ in people if id_ not in separation.ids))
+    return changed
+
+
+def _named(separation: Separation, text: str) -> set[PersonId]:
+    ibans = set(map(iban_mark, _IBAN.findall(text)))
+    numbers = set(map(number_typed, _NUMBER.findall(text)))
+    return {
+        owner
+        for mark, owner in separation.owners.items()
+        if mark in ibans or (mark.startswith(NUMBER_MARK) and mark.rpartition("/")[2] in numbers)
+    }

@@ -1,0 +1,252 @@
+"""Works on messages that were taken, many at a time, until each has its final answer.
+
+It reads what is due from the store and remembers nothing itself, so another process can go on at any moment.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+import structlog
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.inquiries import Answered
+from tallystick.services.iso.message_ids import key_of, keys_of, pays
+from tallystick.services.iso.payment_processor import Paid, Paying
+from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, Verdict, refused
+from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.tables import State
+from tallystick.services.personal_data.vault import Vault
+
+BATCH: Final = 500
+"""Messages that are worked on together."""
+BATCHES_MAX: Final = 4
+"""At once: while one waits for its block, the next is signed."""
+AGAIN_MS: Final = 5_000
+"""When a message is looked at again whose end is not known."""
+ASK_MS: Final = 30_000
+"""When a recall is looked at again that is not decided."""
+HELD_MS_MAX: Final = 60_000
+"""The longest interval between two lookups of a held payment. It grows with the payment's age."""
+FAULT_MS: Final = 60_000
+"""When a message is tried again that an error of ours stopped."""
+LOOK_S: Final = 1.0
+"""How often the store is asked for what is due, if nobody has called."""
+TROUBLE_S: Final = 2.0
+"""After an error of the world."""
+
+log = structlog.get_logger("iso")
+
+
+class Asked(Protocol):
+    """Answers messages that do not pay."""
+
+    async def answer(self, asked: Sequence[Paid]) -> Answered:
+        """What can be said now. Messages without a final answer are given here again."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Parts:
+    """What the work needs."""
+
+    database: Database
+    vault: Vault
+    paying: Paying
+    answers: Answers
+    asked: Asked
+    now_ms: Callable[[], int]
+
+
+class Working:
+    """The hub's work. `run` it until it is cancelled."""
+
+    def __init__(self, parts: Parts, open_after_ms: int) -> None:
+        """`open_after_ms`: after which a payment without an end is answered with PDNG."""
+        self._parts = parts
+        self._open_after_ms = open_after_ms
+        self._busy: dict[int, None] = {}
+        self._called = asyncio.Event()
+        self._error = ""
+        self.credential_error = ""
+        """Why the nodes refuse the gateway's token or key; empty if they do not."""
+
+    @property
+    def trouble(self) -> str:
+        """Why messages cannot be processed now; empty if they can."""
+        return self.credential_error or self._error
+
+    def call(self) -> None:
+        """There is something new to do."""
+        self._called.set()
+
+    async def run(self) -> None:
+        """Work on whatever is due."""
+        room = asyncio.Semaphore(BATCHES_MAX)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_informed())
+            while True:
+                await room.acquire()
+                rows = await self._due()
+                if rows:
+                    self._busy |= dict.fromkeys(row.number for row in rows)
+                    task = group.create_task(self._work(rows))
+                    task.add_done_callback(lambda _: room.release())
+                    continue
+                room.release()
+                self._called.clear()
+                try:
+                    async with asyncio.timeout(LOOK_S):
+                        await self._called.wait()
+                except TimeoutError:
+                    continue
+
+    async def _keep_informed(self) -> None:
+        while True:
+            await asyncio.sleep(AGAIN_MS / 1_000)
+            try:
+                await self.inform()
+            except (OperationalError, OSError) as error:
+                self._rest(error)
+
+    async def inform(self) -> None:
+        """Show answers that an error has held back, and say PDNG of payments that the work does not come to, whatever holds it up."""
+        parts, after = self._parts, 0
+        await parts.answers.catch_up()
+        before_ms = parts.now_ms() - self._open_after_ms - AGAIN_MS
+        while rows := await parts.database.read(store.unanswered, before_ms, after):
+            await self.say_open(rows)
+            after = max(row.number for row in rows)
+
+    async def _due(self) -> list[store.Row]:
+        parts = self._parts
+        try:
+            return await parts.database.read(store.due, parts.now_ms(), BATCH, list(self._busy))
+        except OperationalError as error:
+            self._rest(error)
+            return []
+
+    async def _work(self, rows: Sequence[store.Row]) -> None:
+        """One batch. What the world does to it is told, and tried again."""
+        try:
+            await self._answer(rows)
+            self._error = ""
+        except (OperationalError, Refused, OSError) as error:
+            self._rest(error)
+            await asyncio.sleep(TROUBLE_S)
+        except Exception:  # one message must not keep the others from being answered
+            if len(rows) > 1:
+                for row in rows:
+                    await self._work([row])
+            else:
+                log.exception("a message cannot be worked on", number=rows[0].number)
+                later_ms = self._parts.now_ms() + FAULT_MS
+                await self._parts.database.keep(store.postpone, [rows[0].number], later_ms)
+        finally:
+            for row in rows:
+                self._busy.pop(row.number, None)
+
+    def _rest(self, error: Exception) -> None:
+        if self._error != str(error):
+            log.warning("cannot go on now", why=str(error))
+        self._error = str(error)
+
+    async def _answer(self, rows: Sequence[store.Row]) -> None:
+        parts = self._parts
+        pairs = [(row.people, row.sealed) for row in rows]
+        messages = await asyncio.to_thread(unsealed, parts.vault, pairs)
+        gone: list[int] = []
+        paid: dict[int, Paid] = {}
+        asked: list[Paid] = []
+        conflicting: list[Paid] = []
+        for row, message in zip(rows, messages, strict=True):
+            # Somebody was erased, or it is a pain.001 as a whole, whose orders are answered.
+            if message is None or message.content is None:
+                gone.append(row.number)
+            elif not pays(message):
+                asked.append((row, message))
+            elif row.key not in keys_of(message):
+                conflicting.append((row, message))
+            else:
+                paid[row.number] = row, message
+        if lost := messages.count(None):
+            log.error("messages open no more and get no answer: send them again", count=lost)
+        if gone:
+            await parts.database.keep(store.finish, gone)
+        if asked:  # first, so that a recall finds its payment unsigned
+            await self._ask(asked)
+        if paid:
+            await self._pay(paid)
+        if conflicting:
+            await self._refuse_conflicting(conflicting)
+
+    async def _refuse_conflicting(self, conflicting: Sequence[Paid]) -> None:
+        """Refuse messages that reuse a UETR, once the ledger can no longer pay them.
+
+        That is so when the first message with the UETR has used the id. Until then, a restored
+        store could take the refused message for the first one.
+        """
+        parts = self._parts
+        ids = {row.number: key_of(message) for row, message in conflicting}
+        first = await parts.database.read(store.found, set(ids.values()))
+        pending = {key for key, row in first.items() if row.state is not State.ENDED}
+        closed = await parts.paying.close_ids(dict.fromkeys(set(ids.values()) - pending, _TWICE))
+        await parts.answers.say(
+            [(*it, _TWICE) for it in conflicting if ids[it[0].number] in closed]
+        )
+        left = [row.number for row, _ in conflicting if ids[row.number] not in closed]
+        await parts.database.write(store.postpone, left, parts.now_ms() + AGAIN_MS)
+
+    async def _ask(self, asked: Sequence[Paid]) -> None:
+        """Answer what does not pay."""
+        parts = self._parts
+        answered = await parts.asked.answer(asked)
+        await parts.answers.end(answered.final)
+        await parts.answers.open(answered.interim)
+        await parts.database.keep(store.finish, answered.silent)
+        now_ms = parts.now_ms()
+        await parts.database.write(store.postpone, answered.later, now_ms + AGAIN_MS)
+        open_ = {each.row.number for each in answered.interim}
+        await parts.database.write(store.postpone, list(open_), now_ms + ASK_MS)
+
+    async def _pay(self, paid: Mapping[int, Paid]) -> None:
+        parts, left = self._parts, dict(paid)
+        latest: dict[int, Verdict] = {}
+        async with aclosing(parts.paying.pay(list(paid.values()))) as reports:
+            async for verdicts in reports:
+                latest |= verdicts
+                ends = {number: each for number, each in verdicts.items() if each.is_final}
+                await parts.answers.say([(*left.pop(number), it) for number, it in ends.items()])
+        now_ms = parts.now_ms()
+        pending, by_delay = [], defaultdict[int, list[int]](list)
+        for number, (row, message) in left.items():
+            verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
+            if verdict.is_held or age_ms > self._open_after_ms:
+                pending.append((row, message, verdict.text or NOT_YET))
+            steps = max(1, age_ms // (10 * AGAIN_MS)) if verdict.is_held else 1
+            by_delay[min(HELD_MS_MAX, steps * AGAIN_MS)].append(number)
+        await parts.answers.say_open(pending)
+        for delay_ms, numbers in by_delay.items():
+            await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
+
+    async def say_open(self, rows: Sequence[store.Row]) -> None:
+        """Tell who sent these messages that their end is not known yet, unless they were told."""
+        pairs = [(row.people, row.sealed) for row in rows]
+        messages = await asyncio.to_thread(unsealed, self._parts.vault, pairs)
+        said = zip(rows, messages, strict=True)
+        await self._parts.answers.say_open(
+            [(row, each, NOT_YET) for row, each in said if each is not None and pays(each)]
+        )
+
+
+NOT_YET: Final = "It is not known yet whether the payment settles."
+_TWICE: Final[Verdict] = refused(
+    OTHER_CONTENT,
+    "A message with this UETR came before, and said something else. The first one counts and may have settled: do not pay again, ask by pacs.028.",
+)

@@ -1,0 +1,74 @@
+"""Decides from a person's directory entries whether they are in fact several people.
+
+A current entry always joins its identifiers. An ended entry joins only those identifiers that no
+other entry attributes to a different name. So a customer keeps a former account or IBAN, and an
+entry made with another payee's account stops joining the two once it is corrected or removed.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+
+from tallystick.services.personal_data.identifiers import NAME, name_mark
+from tallystick.services.personal_data.payee_directory import Entry
+from tallystick.services.personal_data.person_keys import unique_marks
+
+
+@dataclass(eq=False, slots=True)
+class Part:
+    """The unique marks and the names that the directory attributes to one person."""
+
+    marks: set[str]
+    names: set[str] = field(default_factory=set)
+
+
+def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
+    """Split a group's marks into people.
+
+    The first part is that of the oldest entry. It also gets the marks that no entry names.
+    """
+    entries = sorted((each for each in entries if marks_in(each, marks)), key=lambda each: each.id)
+    part_of = {mark: Part({mark}) for entry in entries for mark in marks_in(entry, marks)}
+    aliases = _aliases(marks, entries)
+    for entry in sorted(entries, key=_precedence):
+        name = name_mark(entry.payee.name)
+        parts = [part_of[mark] for mark in marks_in(entry, marks)]
+        if entry.ended_ms is not None:
+            parts = [part for part in parts if not part.names or part.names & aliases[name]]
+        joined = Part({mark for part in parts for mark in part.marks})
+        joined.names.update(*(part.names for part in parts))
+        if entry.ended_ms is None or not joined.names:
+            joined.names.add(name)
+        part_of |= dict.fromkeys(joined.marks, joined)
+    found = list(dict.fromkeys(part_of.values())) or [Part(set())]
+    found[0].marks |= {mark for mark in marks if mark not in part_of and not mark.startswith(NAME)}
+    return found
+
+
+def marks_in(entry: Entry, marks: Collection[str]) -> list[str]:
+    """Return those unique marks of an entry that are among `marks`, the primary one first."""
+    own = unique_marks(entry.payee.marks)
+    return [mark for mark in own if mark in marks]
+
+
+def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
+    """Return the entry's first mark whose part has the entry's name, if there is one."""
+    name = name_mark(entry.payee.name)
+    own = {mark for part in parts if name in part.names for mark in part.marks}
+    return next(iter(marks_in(entry, own)), None)
+
+
+def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
+    """Return the equivalents of each name: the same IBAN and account under a new name is a rename."""
+    aliases = {name: {name} for name in (name_mark(each.payee.name) for each in entries)}
+    first_name: dict[tuple[str, ...], str] = {}
+    for entry in entries:
+        own, name = tuple(marks_in(entry, marks)), name_mark(entry.payee.name)
+        if len(own) > 1:
+            same = aliases[name] | aliases[first_name.setdefault(own, name)]
+            aliases |= dict.fromkeys(same, same)
+    return aliases
+
+
+def _precedence(entry: Entry) -> tuple[bool, int]:
+    """Order current entries first, then ended ones by how long they were in force."""
+    return (False, 0) if entry.ended_ms is None else (True, entry.added_ms - entry.ended_ms)

@@ -1,0 +1,49 @@
+"""Encryption and blind indexing of the identifiers (marks) in the key database.
+
+Both keys are derived from the store secret, a random value that only the store holds. The key
+database alone therefore neither reveals a name or an IBAN nor confirms a guessed one.
+"""
+
+from hashlib import blake2b
+from os import urandom
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+
+from tallystick.network.wire.errors import OperationalError
+
+_NONCE_BYTES: Final = 12
+_TOKEN_BYTES: Final = 16
+
+
+class MarkCipher:
+    """The keys derived from one store secret."""
+
+    def __init__(self, secret: bytes) -> None:
+        def derive(label: bytes) -> bytes:
+            return blake2b(b"tallystick/marks/" + label, digest_size=32, key=secret).digest()
+
+        self.fingerprint = derive(b"fingerprint")
+        """Identifies the store in the key database without revealing its secret."""
+        self._token_key = derive(b"token")
+        self._cipher = AESGCMSIV(derive(b"encryption"))
+
+    def token(self, text: str) -> bytes:
+        """Return the keyed hash under which `text` is indexed."""
+        data = text.encode(errors="replace")
+        return blake2b(data, digest_size=_TOKEN_BYTES, key=self._token_key).digest()
+
+    def encrypt(self, text: str) -> bytes:
+        """Return `text`, encrypted with a random nonce."""
+        nonce = urandom(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, text.encode(errors="replace"), None)
+
+    def decrypt(self, sealed: bytes) -> str:
+        """Return the text in `sealed`. Raises `OperationalError` if it is corrupt."""
+        try:
+            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None).decode()
+        except (InvalidTag, ValueError):
+            raise OperationalError(
+                "a row of the key database is corrupt; restore it with `tallystick books restore`"
+            ) from None

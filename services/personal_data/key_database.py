@@ -1,0 +1,339 @@
+"""Where the keys lie: a database apart from the store, a SQLite file of this machine or PostgreSQL that several servers share.
+
+Backups of the store hold no key, so whoever is erased here is erased in all of them. Decided here: how little of an erased key stays on a
+disk. Not here: who has which key (`person_keys`), erasing somebody (`vault`).
+"""
+
+import asyncio
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Final, Protocol, TypeVar
+
+from sqlalchemy import Connection, Engine, create_engine, event, insert, inspect, select, text
+from sqlalchemy.engine import URL
+from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.util.concurrency import await_only, in_greenlet
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.errors import postgres_sentence, sqlite_sentence, state_of
+from tallystick.services.db.network_filesystems import network_file_system
+from tallystick.services.db.postgres_hosts import connect
+from tallystick.services.db.postgres_options import options_of
+from tallystick.services.personal_data import postgres_scrub
+from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing
+from tallystick.services.personal_data.person_keys import BOOK, KEYS, PEOPLE, TOGETHER_MAX
+
+T = TypeVar("T")
+
+BUSY_S: Final = 10.0
+"""How long one waits for another to have written."""
+CONNECTIONS: Final = 4
+NO_TABLE: Final = "42P01"
+"""PostgreSQL's SQLSTATE."""
+LOCK_TIMEOUT: Final = "55P03"
+SNAPSHOT_WAIT_S: Final = 10.0
+"""How long a scrub waits for older transactions to end."""
+_POLL_S: Final = 0.05
+
+
+class Keys(Protocol):
+    """A key database. `OperationalError` says in one sentence what is wrong with it."""
+
+    where: str
+    """For people: the file, or the server without a password."""
+
+    def exists(self) -> bool:
+        """Whether there are keys here."""
+        ...
+
+    def make(self) -> None:
+        """Make the tables."""
+        ...
+
+    def read(self, work: Callable[[Connection], T]) -> T:
+        """`work(connection)` on one snapshot."""
+        ...
+
+    def write(self, work: Callable[[Connection], T]) -> T:
+        """`work(connection)` in one transaction, on the disk when it returns; no other writes meanwhile."""
+        ...
+
+    def scrub(self) -> None:
+        """Remove what deleted rows have left behind, or raise `OperationalError`."""
+        ...
+
+    def check_scrub(self) -> None:
+        """Raise `OperationalError` if a scrub is bound to fail."""
+        ...
+
+    def copy_to(self, path: Path) -> None:
+        """Write a consistent copy, of any format, into the empty SQLite file `path`."""
+        ...
+
+    def close(self) -> None: ...
+
+
+def open_keys(url: str, folder: Path) -> Keys:
+    """The key database of a URL; a SQLite file's path is relative to `folder`. Nothing is made yet."""
+    if url.startswith("sqlite:///"):
+        return SqliteKeys(folder / url.removeprefix("sqlite:///"))
+    if url.startswith(("postgresql://", "postgres://")):
+        return PostgresKeys(url)
+    raise OperationalError("people_keys is sqlite:///FILE or postgresql://USER@HOST/NAME")
+
+
+@contextmanager
+def _worded(
+    sentence_of: Callable[[BaseException], str | None],
+    where: str,
+    label: str = "the keys of people",
+) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if state_of(error) == NO_TABLE:
+            raise OperationalError(missing(where)) from None
+        if state_of(error) == LOCK_TIMEOUT:
+            raise OperationalError(
+                f"another session, such as pg_dump, holds a lock on the key database ({where});"
+                " try again when it has ended"
+            ) from None
+        sentence = sentence_of(error)
+        if sentence is None:
+            raise
+        raise OperationalError(f"{label} ({where}): {sentence}") from None
+
+
+class SqliteKeys:
+    """One file that only its owner reads. Its journal stays beside it, so that it can be overwritten; there is no write-ahead log."""
+
+    def __init__(self, path: Path) -> None:
+        kind = network_file_system(path)
+        if kind is not None:
+            raise OperationalError(
+                f"{path} lies on a network file system ({kind}), where SQLite's files get damaged. Name a folder on a disk of this"
+                f' machine, or use PostgreSQL: people_keys = "postgresql://USER@HOST/NAME"'
+            )
+        self.path, self.where = path, str(path)
+        self._reading = self._engine("BEGIN")
+        self._writing = self._engine("BEGIN IMMEDIATE")
+
+    def _engine(self, begin: str) -> Engine:
+        engine = create_engine(
+            URL.create("sqlite", database=os.fspath(self.path)),
+            connect_args={"timeout": BUSY_S, "check_same_thread": False},
+            pool_size=CONNECTIONS,
+            max_overflow=-1,
+        )
+
+        @event.listens_for(engine, "connect")
+        def _connected(connection: Any, _: object) -> None:
+            connection.isolation_level = None
+            for pragma in (
+                "journal_mode=PERSIST",
+                "secure_delete=ON",
+                "synchronous=EXTRA",
+                "temp_store=MEMORY",
+            ):
+                connection.execute(f"PRAGMA {pragma}")
+
+        @event.listens_for(engine, "begin")
+        def _begun(connection: Connection) -> None:
+            connection.exec_driver_sql(begin)
+
+        return engine
+
+    def exists(self) -> bool:
+        return self.path.exists() and self.path.stat().st_size > 0
+
+    def make(self) -> None:
+        with _worded(sqlite_sentence, self.where):
+            try:
+                os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+            except FileExistsError:
+                pass  # to open and close it here would end the locks that this process has on it
+            except OSError as error:
+                raise OperationalError(f"{self.path}: {error.strerror}") from None
+            with self._writing.begin() as connection:
+                KEYS.create_all(connection)
+
+    def read(self, work: Callable[[Connection], T]) -> T:
+        return self._run(self._reading, work)
+
+    def write(self, work: Callable[[Connection], T]) -> T:
+        return self._run(self._writing, work)
+
+    def _run(self, engine: Engine, work: Callable[[Connection], T]) -> T:
+        if not self.exists():  # SQLite would make the file
+            raise OperationalError(missing(self.where))
+        with _worded(sqlite_sentence, self.where), engine.begin() as connection:
+            return work(connection)
+
+    def scrub(self) -> None:
+        """Rewrite the file, then overwrite its journal.
+
+        `secure_delete` alone misses the stale copies that a page keeps of rows moved to another.
+        """
+        journal = self.path.with_name(self.path.name + "-journal")
+        with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
+            driver: Any = connection.connection.driver_connection
+            driver.execute("VACUUM")
+            driver.execute("BEGIN EXCLUSIVE")
+            try:
+                if journal.exists():
+                    with journal.open("r+b") as file:
+                        file.write(bytes(journal.stat().st_size))
+                        file.flush()
+                        os.fsync(file.fileno())
+            finally:
+                driver.execute("COMMIT")
+
+    def is_intact(self) -> bool:
+        """Return whether the file passes SQLite's integrity check."""
+        try:
+            with closing(sqlite3.connect(self.path, BUSY_S)) as file:
+                return bool(file.execute("PRAGMA integrity_check(1)").fetchone() == ("ok",))
+        except sqlite3.OperationalError as error:
+            raise OperationalError(f"{self.where}: {error}") from None
+        except sqlite3.DatabaseError:
+            return False
+
+    def check_scrub(self) -> None:
+        """A process that can write the file can also scrub it."""
+
+    def copy_to(self, path: Path) -> None:
+        with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
+            driver: Any = connection.connection.driver_connection
+            driver.execute("VACUUM INTO ?", [os.fspath(path)])
+
+    def close(self) -> None:
+        self._reading.dispose()
+        self._writing.dispose()
+
+
+class PostgresKeys:
+    """A server. Its connections live in a thread of their own, so that a `Vault` is asked from any thread, and from a coroutine's work on
+    another database, which then waits without holding up the others."""
+
+    def __init__(self, url: str, label: str = "the keys of people") -> None:
+        """`label` names the database in error messages."""
+        self._label = label
+        options_of(url)  # whatever is wrong with them is said at the start
+        self.where = url.partition("?")[0].rpartition("@")[2]
+        own = {"application_name": "tallystick people"}
+
+        def connecting(*_: object, **__: Any) -> Any:
+            return connect(url, "read-write", own)
+
+        self._engine = create_async_engine(
+            "postgresql+asyncpg://",
+            connect_args={"async_creator_fn": connecting},
+            pool_pre_ping=True,
+            pool_size=CONNECTIONS,
+            max_overflow=0,
+            pool_timeout=BUSY_S,
+        )
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(
+            target=self._loop.run_forever, name="people-keys", daemon=True
+        )
+        self._thread.start()
+
+    def exists(self) -> bool:
+        return self._run(lambda connection: inspect(connection).has_table(BOOK.name))
+
+    def make(self) -> None:
+        self._run(KEYS.create_all)
+
+    def read(self, work: Callable[[Connection], T]) -> T:
+        return self._run(work)
+
+    def write(self, work: Callable[[Connection], T]) -> T:
+        def alone(connection: Connection) -> T:
+            connection.execute(text(f"LOCK TABLE {PEOPLE.name} IN SHARE ROW EXCLUSIVE MODE"))
+            return work(connection)
+
+        return self._run(alone)
+
+    def scrub(self) -> None:
+        """Rewrite the tables once no snapshot can see the deleted rows."""
+        self.check_scrub()
+        tables, timeout_ms = KEYS.sorted_tables, int(BUSY_S * 1000)
+        self._run(
+            lambda connection: postgres_scrub.rewrite(connection, tables, timeout_ms), "AUTOCOMMIT"
+        )
+
+    def check_scrub(self) -> None:
+        self._run(
+            lambda connection: postgres_scrub.require_ownership(connection, KEYS.sorted_tables)
+        )
+        horizon = self._run(postgres_scrub.horizon)
+        deadline_s = time.monotonic() + SNAPSHOT_WAIT_S
+        while found := self._run(lambda connection: postgres_scrub.blockers(connection, horizon)):
+            if time.monotonic() >= deadline_s:
+                raise OperationalError(
+                    f"{found[0]} keeps deleted keys in the files of the key database"
+                    f" ({self.where}); end it and try again"
+                )
+            time.sleep(_POLL_S)
+
+    def copy_to(self, path: Path) -> None:
+        def copy(source: Connection) -> None:
+            engine = create_engine(URL.create("sqlite", database=os.fspath(path)))
+            try:
+                with engine.begin() as target:
+                    for table in ALL_TABLES:
+                        if inspect(source).has_table(table.name):
+                            table.create(target)
+                            rows = source.execute(select(table)).mappings()
+                            for some in rows.partitions(TOGETHER_MAX):
+                                target.execute(insert(table), [dict(row) for row in some])
+            finally:
+                engine.dispose()
+
+        with _worded(sqlite_sentence, str(path)):
+            self._run(copy, "REPEATABLE READ")
+
+    def _run(self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED") -> T:
+        async def run() -> T:
+            async with self._engine.connect() as connection:
+                await connection.execution_options(isolation_level=isolation)
+                async with connection.begin():
+                    return await connection.run_sync(work)
+
+        with _worded(postgres_sentence, self.where, self._label):
+            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+            if in_greenlet():  # work on another database, in a loop that goes on meanwhile
+                return await_only(asyncio.wrap_future(future))
+            return future.result()
+
+    def close(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._engine.dispose(), self._loop).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+def store_secret(url: str, folder: Path) -> bytes | None:
+    """Read the store secret from the store at `url`. Return None if the store has none yet."""
+    query = "SELECT name FROM people_keys_of"
+    if not url.startswith("sqlite:///"):
+
+        def read(connection: Connection) -> bytes | None:
+            exists = inspect(connection).has_table("people_keys_of")
+            return connection.scalar(text(query)) if exists else None
+
+        with closing(PostgresKeys(url, "the books' database")) as server:
+            return server.read(read)
+    path = folder / url.removeprefix("sqlite:///")
+    if not path.exists():
+        return None
+    with _worded(sqlite_sentence, str(path)), closing(sqlite3.connect(path, BUSY_S)) as store:
+        exists = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
+        row = store.execute(query).fetchone() if exists.fetchone() else None
+        return None if row is None else bytes(row[0])

@@ -1,0 +1,131 @@
+"""Restores a backup of the key database by merging it into the current one.
+
+Keys are never rolled back: erasures, legal holds and corrections made since the backup stay in
+force, and a key that the current database logs as erased is not written again.
+"""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy import Connection, StaticPool, Table, create_engine, delete, insert, select, update
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.personal_data import person_keys
+from tallystick.services.personal_data.key_database import Keys
+from tallystick.services.personal_data.key_upgrade import FORMAT, initialize, pair
+from tallystick.services.personal_data.person_keys import (
+    BOOK,
+    ERASURES,
+    HOLDS,
+    KEYS,
+    MARKS,
+    NAMES,
+    PEOPLE,
+    SECRETS,
+    STORES,
+    batched,
+)
+
+
+@contextmanager
+def open_key_backup(path: Path, secret: bytes) -> Iterator[Connection]:
+    """Load a key backup into memory and migrate that copy to the current format.
+
+    Raises:
+        OperationalError: The file is corrupt or belongs to another store.
+    """
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as memory:
+        try:
+            with closing(
+                sqlite3.connect(f"{path.resolve().as_uri()}?immutable=1", uri=True)
+            ) as file:
+                file.backup(memory)
+            (state,) = memory.execute("PRAGMA integrity_check(1)").fetchone()
+            memory.execute("SELECT format FROM key_database")
+        except sqlite3.Error as error:
+            state = str(error)
+        if state != "ok":
+            raise OperationalError(f"{path} is not an intact backup of a key database: {state}")
+        engine = create_engine("sqlite://", creator=lambda: memory, poolclass=StaticPool)
+        with engine.connect() as connection:
+            KEYS.create_all(connection)
+            pair(connection, secret, str(path))
+            yield connection
+
+
+def merge(keys: Keys, backup: Connection) -> None:
+    """Add to `keys` what only the backup has, in one transaction. Creates `keys` if necessary."""
+
+    def run(target: Connection) -> None:
+        current = target.execute(select(BOOK)).one_or_none()
+        if current is None:
+            initialize(target)
+            target.execute(delete(SECRETS))
+            _insert_missing(target, SECRETS, _rows(backup, SECRETS))
+        elif current.format != FORMAT:
+            pair(target, None, keys.where)
+        stores = [row | {"secret": None} for row in _rows(backup, STORES)]
+        _insert_missing(target, STORES, stores)
+        _insert_missing(target, ERASURES, _rows(backup, ERASURES))
+        _merge_people(target, backup)
+
+    keys.make()
+    keys.write(run)
+
+
+def _merge_people(target: Connection, backup: Connection) -> None:
+    erased = set(target.scalars(select(ERASURES.c.person)))
+    # An outdated key database may still have the marks of erased ids. They must not displace those
+    # of a customer who has returned. The erasure log has what `repair` needs of them.
+    for table in (MARKS, NAMES):
+        target.execute(delete(table).where(table.c.person.in_(select(ERASURES.c.person))))
+    present = set(target.scalars(select(PEOPLE.c.id)))
+    groups: dict[bytes, list[dict[str, Any]]] = {}
+    for row in _rows(backup, PEOPLE):
+        if row["id"] not in erased:
+            groups.setdefault(row["one"], []).append(row)
+    added = []
+    for one, rows in groups.items():
+        ids = [row["id"] for row in rows]
+        new = [row for row in rows if row["id"] not in present]
+        if new and (kept := present.intersection(ids)):
+            group = target.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == min(kept)))
+        else:
+            group = one if one in ids else min(ids)
+        added += [row | {"one": group} for row in new]
+    _insert_missing(target, PEOPLE, added)
+    ids_added = {row["id"] for row in added}
+    marks = [row for row in _rows(backup, MARKS) if row["person"] in ids_added]
+    for row in _insert_missing(target, MARKS, marks):
+        # The mark was given a second key while the first was lost. Both are the same person's.
+        other = target.scalar(select(MARKS.c.person).where(MARKS.c.token == row["token"]))
+        group = target.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == other))
+        joining = PEOPLE.c.id.in_(person_keys.ids_of(target, row["person"]))
+        target.execute(update(PEOPLE).where(joining).values(one=group))
+    names = [row for row in _rows(backup, NAMES) if row["person"] in ids_added]
+    for some in batched(names):
+        target.execute(insert(NAMES), some)
+    _insert_missing(
+        target, HOLDS, [row for row in _rows(backup, HOLDS) if row["person"] not in erased]
+    )
+
+
+def _rows(connection: Connection, table: Table) -> list[dict[str, Any]]:
+    return [dict(row) for row in connection.execute(select(table)).mappings()]
+
+
+def _insert_missing(
+    connection: Connection, table: Table, rows: list[dict[str, Any]]
+) -> list[dict[str, Any]]:
+    """Insert the rows whose primary key is free, and return the others."""
+    (key,) = table.primary_key
+    skipped = []
+    for some in batched(rows):
+        taken = set(connection.scalars(select(key).where(key.in_([row[key.name] for row in some]))))
+        skipped += [row for row in some if row[key.name] in taken]
+        if new := [row for row in some if row[key.name] not in taken]:
+            connection.execute(insert(table), new)
+    return skipped

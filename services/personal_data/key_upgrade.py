@@ -1,0 +1,166 @@
+"""Creates the key database, migrates it from format 1, and pairs it with a store.
+
+Format 1 kept identifiers, hold reasons and the store secret in plain text. Format 2 encrypts the
+first two and does not keep the third. Ids, keys and search secrets are the same in both formats, so
+no record in the store changes.
+"""
+
+from os import urandom
+from typing import Any, Final
+
+from sqlalchemy import (
+    BigInteger,
+    Column,
+    Connection,
+    LargeBinary,
+    MetaData,
+    String,
+    Table,
+    insert,
+    select,
+    tuple_,
+    update,
+)
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.personal_data import person_keys
+from tallystick.services.personal_data.identifier_cipher import MarkCipher
+from tallystick.services.personal_data.person_keys import (
+    BOOK,
+    HOLDS,
+    KEYS,
+    MARKS,
+    NAMES,
+    PEOPLE,
+    SECRETS,
+    STORES,
+)
+from tallystick.services.personal_data.postgres_scrub import drop_statistics
+
+FORMAT: Final = 2
+_BATCH: Final = 5_000
+
+_FORMAT_1: Final = MetaData()
+_PLAIN_MARKS: Final = Table(
+    "marks", _FORMAT_1, Column("mark", String, primary_key=True), Column("person", LargeBinary)
+)
+_PLAIN_NAMES: Final = Table(
+    "names",
+    _FORMAT_1,
+    Column("mark", String, primary_key=True),
+    Column("person", LargeBinary, primary_key=True),
+)
+_PLAIN_HOLDS: Final = Table(
+    "holds",
+    _FORMAT_1,
+    Column("person", LargeBinary, primary_key=True),
+    Column("reason", String),
+    Column("since_ms", BigInteger),
+)
+ALL_TABLES: Final = (*KEYS.sorted_tables, *_FORMAT_1.sorted_tables)
+"""The tables that a key database of any format may have."""
+
+
+def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
+    """Bring the key database to the current format and return the store secret.
+
+    Args:
+        connection: A write transaction on a key database whose tables exist.
+        secret: The secret that the store holds, or None for a new store.
+        where: The location of the key database, for error messages.
+
+    Raises:
+        OperationalError: The keys are missing, belong to another store, or are too new.
+    """
+    row = connection.execute(select(BOOK)).one_or_none()
+    if row is None and secret is not None:
+        raise OperationalError(missing(where))
+    if row is None:
+        initialize(connection)
+    elif row.format > FORMAT:
+        raise OperationalError(
+            f"the keys of people ({where}) are of a newer release: start that one"
+        )
+    elif row.format == 1 and secret in (None, row.name):
+        _upgrade(connection, bytes(row.name))
+    stores = connection.execute(select(STORES)).all()
+    if secret is None:
+        unsaved = [bytes(each.secret) for each in stores if each.secret is not None]
+        return unsaved[0] if unsaved else _add_store(connection, urandom(person_keys.ID_BYTES))
+    if MarkCipher(secret).fingerprint not in {each.fingerprint for each in stores}:
+        raise OperationalError(
+            f"the keys of people at {where} belong to other books: put back those that belong to"
+            " these. What is sealed opens with no other"
+        )
+    return secret
+
+
+def belongs_to(connection: Connection, secret: bytes | None) -> bool:
+    """Return whether a key database of any format is paired with the store that has `secret`."""
+    row = connection.execute(select(BOOK)).one_or_none()
+    if row is None or secret is None:
+        return False
+    if row.format == 1:
+        return bytes(row.name) == secret
+    return MarkCipher(secret).fingerprint in set(connection.scalars(select(STORES.c.fingerprint)))
+
+
+def initialize(connection: Connection) -> None:
+    """Write the first rows of an empty key database."""
+    connection.execute(insert(BOOK), {"name": b"", "format": FORMAT})
+    connection.execute(insert(SECRETS), {"number": 1, "secret": urandom(person_keys.KEY_BYTES)})
+    _exclude_from_statistics(connection)
+
+
+def missing(where: str) -> str:
+    """Return the error message for a key database that does not exist."""
+    return (
+        f"there are no keys of people at {where}. If the books have run before, put back the key"
+        " database that belongs to them (`tallystick books restore`): what is sealed opens with no"
+        " other. If they have not, start them with `tallystick books run`"
+    )
+
+
+def _add_store(connection: Connection, secret: bytes) -> bytes:
+    in_use = all(connection.execute(select(table).limit(1)).first() for table in (STORES, PEOPLE))
+    fingerprint = MarkCipher(secret).fingerprint
+    row = {"fingerprint": fingerprint, "secret": secret, "replaces_another": in_use}
+    connection.execute(insert(STORES), row)
+    return secret
+
+
+def _upgrade(connection: Connection, secret: bytes) -> None:
+    cipher = MarkCipher(secret)
+    for plain, table, row_of in (
+        (_PLAIN_MARKS, MARKS, person_keys.mark_row),
+        (_PLAIN_NAMES, NAMES, person_keys.name_row),
+    ):
+        order = list(plain.primary_key)
+        batch = first = select(plain).order_by(*order).limit(_BATCH)
+        while rows := connection.execute(batch).all():
+            connection.execute(
+                insert(table), [row_of(cipher, row.mark, row.person) for row in rows]
+            )
+            last: list[Any] = [rows[-1]._mapping[column] for column in order]
+            batch = first.where(tuple_(*order) > tuple_(*last))
+    for held in connection.execute(select(_PLAIN_HOLDS).order_by(_PLAIN_HOLDS.c.since_ms)).all():
+        # Two holds may have ended up on one person. Each id keeps its own, or gets the oldest.
+        sealed = cipher.encrypt(held.reason)
+        values = {"fingerprint": cipher.fingerprint, "sealed": sealed, "since_ms": held.since_ms}
+        for id_ in person_keys.ids_of(connection, held.person):
+            own = HOLDS.c.person == id_
+            if connection.execute(select(HOLDS).where(own)).first() is None:
+                connection.execute(insert(HOLDS), values | {"person": id_})
+            elif id_ == held.person:
+                connection.execute(update(HOLDS).where(own).values(values))
+    _FORMAT_1.drop_all(connection)
+    connection.execute(update(BOOK).values(name=b"", format=FORMAT))
+    _add_store(connection, secret)
+    _exclude_from_statistics(connection)
+    person_keys.request_scrub(connection)
+
+
+def _exclude_from_statistics(connection: Connection) -> None:
+    for table in KEYS.sorted_tables:
+        secret = [each for each in table.c if each.name in ("key", "secret", "sealed", "name")]
+        drop_statistics(connection, secret, permanently=True)

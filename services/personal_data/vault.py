@@ -1,0 +1,419 @@
+"""Seals what is about people, each under a key of his own, so that erasing the key erases every copy of what it sealed.
+
+    vault = open_vault(config, source)
+    payer, payee = vault.persons([[iban_mark("DE89 …"), name_mark("Erika Mustermann")], [account_mark(account)]])
+    sealed = vault.seal([payer, payee], document, "message")
+    vault.open([payer, payee], sealed, "message")         # None once either has been erased
+
+What concerns several people opens with the keys of all of them. Not here: where keys lie (`keys`), who is who (`persons`), what is shown and
+erased (`record_kinds`).
+"""
+
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from hashlib import blake2b
+from os import urandom
+from pathlib import Path
+from typing import Final, NewType
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from sqlalchemy import Connection, delete, func, insert, select, update
+
+from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.services.personal_data import person_keys as persons
+from tallystick.services.personal_data.identifier_cipher import MarkCipher
+from tallystick.services.personal_data.identifiers import (
+    NAME,
+    USER,
+    marks_typed,
+    name_mark,
+    number_typed,
+)
+from tallystick.services.personal_data.key_database import Keys, open_keys, store_secret
+from tallystick.services.personal_data.key_location import Settings, keys_url
+from tallystick.services.personal_data.key_upgrade import missing, pair
+from tallystick.services.personal_data.person_keys import (
+    ERASURES,
+    HOLDS,
+    KEY_BYTES,
+    SCRUBS_DUE,
+    SECRETS,
+    STORES,
+)
+
+PersonId = NewType("PersonId", bytes)
+"""16 random bytes that stand for somebody and mean nothing."""
+Sealing = tuple[Sequence[PersonId], bytes, str]
+"""Who is concerned, what to seal or open, and its purpose."""
+
+REMEMBERED_S: Final = 5.0
+"""How long a process remembers keys: so long after an erasure another one may still open what it has read."""
+REMEMBERED_MAX: Final = 5_000
+"""Keys that a process remembers, beside those of one call."""
+TOKEN_BYTES: Final = 16
+_SEALED: Final = b"\x01"
+"""How sealed bytes begin: their format."""
+_NONCE_BYTES: Final = 12
+_HEAD: Final = len(_SEALED) + _NONCE_BYTES
+_ABOUT: Final = b"tallystick/people/1"
+
+
+class Erased(OperationalError):
+    """Somebody of this record has been erased in this moment. Look up its people again, and the record can be kept."""
+
+
+def open_vault(config: Settings, source: Path) -> "Vault":
+    """The vault of a bank's store, as its books are configured in the file `source`. The first start of the books makes its keys."""
+    folder = source.parent.resolve()
+    keys = open_keys(keys_url(config), folder)
+    return Vault(keys, read_secret=lambda: store_secret(config.database, folder))
+
+
+class _Remembered:
+    """Keys and secrets that were read lately."""
+
+    def __init__(self, now_s: float) -> None:
+        self.since_s = now_s
+        self.keys: dict[bytes, bytes] = {}
+        self.ciphers: dict[tuple[bytes, ...], AESGCMSIV] = {}
+        self.secrets: tuple[bytes, ...] = ()
+        self.users: dict[bytes, str] = {}
+
+
+class Vault:
+    """Safe for several threads and several processes."""
+
+    def __init__(
+        self,
+        keys: Keys,
+        clock_s: Callable[[], float] = time.monotonic,
+        read_secret: Callable[[], bytes | None] = lambda: None,
+    ) -> None:
+        """`read_secret` fetches the store secret if it is needed before `begin` was called."""
+        self.keys = keys
+        self._clock_s = clock_s
+        self._read_secret = read_secret
+        self._mark_cipher: MarkCipher | None = None
+        self._remembered: _Remembered | None = None
+        self._forgetting: threading.Timer | None = None
+
+    def begin(self, secret: bytes | None = None) -> bytes:
+        """Create or migrate the key database, and return the store secret.
+
+        Args:
+            secret: The secret that the store holds, or None for a new store.
+
+        Raises:
+            OperationalError: The keys of that store are not in this key database.
+        """
+        if secret is not None and not self.keys.exists():
+            raise OperationalError(missing(self.keys.where))
+        self.keys.make()
+        paired = self.keys.write(lambda connection: pair(connection, secret, self.keys.where))
+        self._mark_cipher = MarkCipher(paired)
+        return paired
+
+    @property
+    def mark_cipher(self) -> MarkCipher:
+        """The cipher of the identifiers. Do not first access it inside a key transaction."""
+        if self._mark_cipher is None:
+            unsaved = select(STORES.c.secret).where(STORES.c.secret.is_not(None))
+            secret = self._read_secret() or self.keys.read(lambda keys: keys.scalar(unsaved))
+            if secret is None:
+                raise OperationalError(
+                    f"the key database at {self.keys.where} cannot be used without its store;"
+                    " restore the store with `tallystick books restore`"
+                )
+            return MarkCipher(self.begin(secret))
+        return self._mark_cipher
+
+    def drop_store_secret(self) -> None:
+        """Remove the store secret from the key database. The store must have saved it durably."""
+        own = STORES.c.fingerprint == self.mark_cipher.fingerprint, STORES.c.secret.is_not(None)
+
+        def drop(connection: Connection) -> None:
+            if connection.execute(update(STORES).where(*own).values(secret=None)).rowcount:
+                persons.request_scrub(connection)
+
+        self.keys.write(drop)
+
+    def person(self, *marks: str) -> PersonId:
+        """Who has one of these marks; a new person if nobody has. All marks are then his. Names alone join nobody: see `persons`."""
+        return self.persons([marks])[0]
+
+    def persons(self, each: Sequence[Sequence[str]]) -> list[PersonId]:
+        """`person` for many sets of marks at once."""
+        cipher = self.mark_cipher
+        found = self.keys.read(lambda connection: persons.known(connection, cipher, each))
+        new = [marks for marks, person in zip(each, found, strict=True) if person is None]
+        noted = iter(
+            self.keys.write(lambda connection: persons.note(connection, cipher, new)) if new else ()
+        )
+        return [PersonId(next(noted) if person is None else person) for person in found]
+
+    def living(self, people: Iterable[PersonId]) -> set[PersonId]:
+        """Return those of these people who have not been erased."""
+        wanted = set(people)
+        if not wanted:
+            return wanted
+        keys = self.keys.read(lambda connection: persons.keys_of(connection, wanted))
+        return wanted.intersection(keys)
+
+    def known(self, mark: str) -> PersonId | None:
+        """Who has this mark. None if nobody has, and for a name that several people have."""
+        found = self.found(mark)
+        return found[0] if len(found) == 1 else None
+
+    def found(self, mark: str) -> list[PersonId]:
+        """Everybody who has this mark."""
+        cipher = self.mark_cipher
+        return [
+            PersonId(each)
+            for each in self.keys.read(lambda connection: persons.found(connection, cipher, mark))
+        ]
+
+    def meant(self, text: str) -> list[PersonId]:
+        """Everybody whom somebody may mean who types this: a name, an IBAN, an account of the ledger, or an account number with or without its
+        bank (`BIC/number`). `name:Erika Mustermann` means only the one of whom nothing but this name is known."""
+        cipher = self.mark_cipher
+
+        def read(connection: Connection) -> list[PersonId]:
+            if text.startswith(NAME):
+                alone = persons.known(connection, cipher, [[name_mark(text.removeprefix(NAME))]])
+                return [PersonId(each) for each in alone if each is not None]
+            typed = [text] if text.startswith(USER) else marks_typed(text)
+            each = {one for mark in typed for one in persons.found(connection, cipher, mark)}
+            if number := number_typed(text):
+                each.update(persons.with_number(connection, cipher, number))
+            return sorted(map(PersonId, each))
+
+        return self.keys.read(read)
+
+    def same(self, person: PersonId) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+        """Return all ids and all marks of a person; both are empty after an erasure."""
+        cipher = self.mark_cipher
+
+        def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+            ids = persons.ids_of(connection, person)
+            return tuple(map(PersonId, ids)), tuple(persons.marks_of(connection, cipher, ids))
+
+        return self.keys.read(read)
+
+    def users(self, people: Collection[PersonId]) -> dict[bytes, str]:
+        """Return the token subject of each of these users who has not been erased."""
+        remembered = self._fresh().users
+        found: dict[bytes, str] = {id_: remembered[id_] for id_ in people if id_ in remembered}
+        if wanted := [id_ for id_ in people if id_ not in found]:
+            cipher = self.mark_cipher
+            marks = self.keys.read(lambda keys: persons.marks_by_id(keys, cipher, wanted))
+            found |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
+            if len(remembered) < REMEMBERED_MAX:
+                remembered.update(found)
+        return found
+
+    def hold(self, person: PersonId, reason: str, now_ms: int) -> None:
+        """Place a legal hold on a person, or release it if `reason` is empty."""
+        cipher = self.mark_cipher
+        self.keys.write(lambda connection: persons.hold(connection, cipher, person, reason, now_ms))
+
+    def held(self, person: PersonId) -> tuple[str, int] | None:
+        """Return the reason and start time (ms) of a person's legal hold, if there is one."""
+        ids, _ = self.same(person)
+        wanted = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
+        row = self.keys.read(lambda connection: connection.execute(wanted).first())
+        return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
+
+    def all_held(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+        """Return the ids and the marks of everyone who is under a legal hold."""
+        cipher, people = self.mark_cipher, persons.PEOPLE.c
+        own = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
+        groups = select(people.one).where(people.id.in_(own)).correlate(None)
+
+        def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+            ids = tuple(connection.scalars(select(people.id).where(people.one.in_(groups))))
+            return ids, tuple(persons.marks_of(connection, cipher, ids))
+
+        return self.keys.read(read)
+
+    def erase(self, person: PersonId) -> int:
+        """Destroy all keys and marks of a person, and scrub. Return the number of keys."""
+        destroyed = self.destroy(self.same(person)[0])
+        self.scrub()
+        return destroyed
+
+    def destroy(self, ids: Sequence[PersonId]) -> int:
+        """Log and destroy exactly these ids. Return the number of keys; `scrub` must follow."""
+        cipher = self.mark_cipher
+        destroyed = self.keys.write(lambda connection: persons.erase(connection, cipher, ids))
+        self.forget()
+        return destroyed
+
+    def erased(self) -> dict[PersonId, tuple[str, ...]]:
+        """Return the erasure log: each erased id with the marks of its ledger accounts."""
+        cipher = self.mark_cipher
+        own = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
+        rows = self.keys.read(lambda connection: connection.execute(own).all())
+        return {row.person: tuple(cipher.decrypt(row.sealed).split()) for row in rows}
+
+    def scrub(self) -> None:
+        """Remove the remains of deleted keys from the database's files, if there are any.
+
+        Raises:
+            OperationalError: The remains could not be removed. The scrub stays due.
+        """
+        due = self.keys.read(lambda connection: connection.scalars(select(SCRUBS_DUE)).all())
+        if due:
+            self.keys.scrub()
+            done = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
+            self.keys.write(lambda connection: connection.execute(done))
+
+    def seal(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
+        """`data`, for whoever has the keys of all these people. `purpose` says what it is, and opens it again: sealed bytes that were moved to
+        another place do not open. `Erased` if somebody is not there any more."""
+        return self.seal_many([(people, data, purpose)])[0]
+
+    def seal_many(self, each: Iterable[Sealing]) -> list[bytes]:
+        """`seal` for many at once: the keys are read together."""
+        each = list(each)
+        ciphers = self._ciphers([people for people, _, _ in each])
+        sealed = []
+        for cipher, (_, data, purpose) in zip(ciphers, each, strict=True):
+            if cipher is None:
+                raise Erased("somebody whom this is about has been erased in this moment")
+            nonce = urandom(_NONCE_BYTES)
+            sealed.append(_SEALED + nonce + cipher.encrypt(nonce, data, purpose.encode()))
+        return sealed
+
+    def open(self, people: Sequence[PersonId], sealed: bytes, purpose: str) -> bytes | None:
+        """What was sealed; None if one of these people has been erased. `OperationalError` if it was damaged or moved."""
+        return self.open_many([(people, sealed, purpose)])[0]
+
+    def open_many(self, each: Iterable[Sealing]) -> list[bytes | None]:
+        """`open` for many at once."""
+        each = list(each)
+        ciphers = self._ciphers([people for people, _, _ in each])
+        return [
+            None if cipher is None else _opened(cipher, sealed, purpose)
+            for cipher, (_, sealed, purpose) in zip(ciphers, each, strict=True)
+        ]
+
+    def reseal(
+        self, old: Sequence[PersonId], new: Sequence[PersonId], sealed: bytes, purpose: str
+    ) -> bytes:
+        """Re-encrypt sealed bytes for other people. Raises `Erased` if anyone was erased."""
+        data = self.open(old, sealed, purpose)
+        if data is None:
+            raise Erased("a person whom this record is about has just been erased")
+        return self.seal(new, data, purpose)
+
+    def tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
+        """By what equal texts are found without being readable. Write the first beside a row, and look for all of them: while secrets change,
+        some rows still have an older one."""
+        remembered = self._fresh()
+        if not remembered.secrets:
+            newest = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
+            remembered.secrets = self.keys.read(
+                lambda connection: tuple(connection.execute(newest).scalars())
+            )
+        asked = purpose.encode() + b"\0" + text.encode()
+        return tuple(
+            blake2b(asked, digest_size=TOKEN_BYTES, key=secret).digest()
+            for secret in remembered.secrets
+        )
+
+    def renew_secrets(self) -> None:
+        """Begin with a new secret for `tokens`. The earlier ones stay until `drop_secrets`."""
+        newest = select(func.max(SECRETS.c.number))
+        self.keys.write(
+            lambda connection: connection.execute(
+                insert(SECRETS),
+                {
+                    "number": connection.execute(newest).scalar_one() + 1,
+                    "secret": urandom(KEY_BYTES),
+                },
+            )
+        )
+        self.forget()
+
+    def drop_secrets(self) -> None:
+        """Keep the newest secret alone. Rows that have a token of an earlier one are found no more."""
+        newest = select(func.max(SECRETS.c.number)).scalar_subquery()
+        self.keys.write(
+            lambda connection: connection.execute(delete(SECRETS).where(SECRETS.c.number < newest))
+        )
+        self.forget()
+
+    def forget(self) -> None:
+        """Remember no keys any more. It happens by itself, `REMEMBERED_S` after the first was read."""
+        self._remembered = None
+
+    def close(self) -> None:
+        if self._forgetting is not None:
+            self._forgetting.cancel()
+        self.forget()
+        self.keys.close()
+
+    def _fresh(self) -> _Remembered:
+        """What is remembered, unless it is too old. It is forgotten also if nobody asks again."""
+        remembered = self._remembered
+        if remembered is not None and self._clock_s() - remembered.since_s < REMEMBERED_S:
+            return remembered
+        remembered = self._remembered = _Remembered(self._clock_s())
+        if self._forgetting is not None:
+            self._forgetting.cancel()
+        self._forgetting = threading.Timer(REMEMBERED_S, self.forget)
+        self._forgetting.daemon = True
+        self._forgetting.start()
+        return remembered
+
+    def _ciphers(self, each: Sequence[Sequence[PersonId]]) -> list[AESGCMSIV | None]:
+        """For each group of people the cipher that needs the keys of all of them; None if somebody has none."""
+        remembered = self._fresh()
+        groups = [
+            tuple(people) if len(people) == 1 else tuple(sorted({*people})) for people in each
+        ]
+        found = [remembered.ciphers.get(group) for group in groups]
+        if None not in found:
+            return found
+        invariant(all(groups), "something is sealed for nobody, so everybody could open it")
+        people = {person for group in groups for person in group}
+        # Other threads may empty what is remembered at any moment. A key that went missing so would pass for an erased one.
+        keys: dict[bytes, bytes] = {
+            person: key for person in people if (key := remembered.keys.get(person))
+        }
+        if wanted := people - keys.keys():
+            keys |= self.keys.read(lambda connection: persons.keys_of(connection, wanted))
+        if max(len(remembered.keys) + len(wanted), len(remembered.ciphers)) > REMEMBERED_MAX:
+            remembered.keys.clear()
+            remembered.ciphers.clear()
+        remembered.keys.update(keys)
+        return [_cipher(remembered, keys, group) for group in groups]
+
+
+def _cipher(
+    remembered: _Remembered, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
+) -> AESGCMSIV | None:
+    cipher = remembered.ciphers.get(group)
+    if cipher is None:
+        try:
+            joined = b"".join(sorted(keys[person] for person in group))
+        except KeyError:
+            return None
+        derived = HKDF(SHA256(), KEY_BYTES, None, _ABOUT).derive(joined)
+        cipher = remembered.ciphers[group] = AESGCMSIV(derived)
+    return cipher
+
+
+def _opened(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
+    try:
+        if sealed[0] != _SEALED[0]:
+            raise InvalidTag
+        return cipher.decrypt(sealed[1:_HEAD], sealed[_HEAD:], purpose.encode())
+    except (InvalidTag, ValueError, IndexError):
+        raise OperationalError(
+            f"something sealed ({purpose}) does not open: it was damaged, or moved to another place"
+        ) from None

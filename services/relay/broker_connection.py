@@ -1,0 +1,126 @@
+"""Kafka connection settings for the relay (addresses, TLS and SASL), and readable messages for
+Kafka errors.
+"""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from aiokafka import errors
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.relay.config import RelayConfig
+
+REQUEST_MS: Final = 10_000
+"""Timeout for one broker request."""
+END_S: Final = 1.0
+
+
+def connection_options(config: RelayConfig) -> dict[str, Any]:
+    """Return the connection options shared by all aiokafka clients. Raise `OperationalError` if a
+    certificate, key or password file is unusable.
+    """
+    options: dict[str, Any] = {
+        "bootstrap_servers": [
+            each if _has_port(each) else f"{each}:9092" for each in config.brokers
+        ],
+        "client_id": "tallystick-relay",
+        "request_timeout_ms": REQUEST_MS,
+        "security_protocol": ("SASL_" if config.sasl else "")
+        + ("SSL" if config.encrypted else "PLAINTEXT"),
+    }
+    if config.encrypted:
+        options["ssl_context"] = _context(config)
+    if config.sasl and config.password is not None:
+        try:
+            password = config.password.read_text("utf-8").strip()
+        except (OSError, UnicodeDecodeError) as error:
+            raise OperationalError(f"password: {config.password}: {_why(error)}") from None
+        options |= {
+            "sasl_mechanism": config.sasl,
+            "sasl_plain_username": config.user,
+            "sasl_plain_password": password,
+        }
+    return options
+
+
+async def end_client(close: Callable[[], Awaitable[None]]) -> None:
+    """Close an aiokafka client, waiting at most one second. A TLS shutdown can otherwise block for
+    30 seconds; the connection still closes by itself.
+    """
+    with suppress(errors.KafkaError, TimeoutError):
+        async with asyncio.timeout(END_S):
+            await close()
+
+
+def _has_port(address: str) -> bool:
+    return address.rpartition(":")[2].isdecimal() and not address.endswith("]")
+
+
+def _context(config: RelayConfig) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=config.tls_ca)
+    except (OSError, ssl.SSLError) as error:
+        raise OperationalError(f"tls_ca: {config.tls_ca}: {_why(error)}") from None
+    if config.tls_certificate and config.tls_key:
+        try:
+            context.load_cert_chain(config.tls_certificate, config.tls_key, password="")
+        except (OSError, ssl.SSLError) as error:
+            files = f"{config.tls_certificate}, {config.tls_key}"
+            raise OperationalError(f"tls_certificate, tls_key: {files}: {_why(error)}") from None
+    return context
+
+
+def _why(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error)
+
+
+class LastWords(logging.Handler):
+    """Log handler that captures aiokafka's latest warning, which is often the only record of an
+    error's cause. It also stops the warning from being logged on every retry.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.words = ""
+        log = logging.getLogger("aiokafka")
+        log.addHandler(self)
+        log.propagate = False
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.words = record.getMessage()[:300]
+
+
+_SENTENCES: Final = {
+    errors.TopicAuthorizationFailedError: "access to the topics was denied: the Kafka user needs Write, Describe and Read on "
+    "{topic} and {topic}.position",
+    errors.TransactionalIdAuthorizationFailed: "access to the transactional id {topic} was denied: the Kafka user needs Write and "
+    "Describe on it",
+    errors.ClusterAuthorizationFailedError: "the Kafka user is not authorized to create topics",
+    errors.KafkaStorageError: "the broker cannot write to storage: check its disk and its log",
+    errors.NotEnoughReplicasError: "the topic has too few in-sync replicas to accept writes: check the brokers",
+    errors.NotEnoughReplicasAfterAppendError: "the topic has too few in-sync replicas to accept writes: check the brokers",
+    errors.UnknownTopicOrPartitionError: "the topic no longer exists",
+    errors.ProducerFenced: "the broker aborted this relay's transaction",
+    errors.MessageSizeTooLargeError: "the batch is too large for the topic; retrying with smaller batches",
+    errors.KafkaConnectionError: "cannot connect to Kafka",
+}
+
+
+def sentence_of(error: BaseException, topic: str, said: str) -> str:
+    """Return a message for the operator that describes a Kafka error. `said` is aiokafka's latest
+    warning.
+    """
+    if isinstance(error, TimeoutError):
+        return f"the Kafka request timed out{_more(said)}"
+    for kind, sentence in _SENTENCES.items():
+        if isinstance(error, kind):
+            return f"{sentence.format(topic=topic)}{_more(said)}"
+    return f"Kafka error: {error}{_more(said)}"
+
+
+def _more(said: str) -> str:
+    return f" ({said})" if said else ""

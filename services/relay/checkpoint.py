@@ -1,0 +1,136 @@
+"""The relay's position, which is stored in a companion Kafka topic in the same transaction as the
+events.
+
+This module decides where a relay resumes, and detects a topic that does not match the relay's
+configuration.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.relay.errors import Misplaced
+
+KEY: Final = b"position"
+"""The only key in the position topic, so that compaction keeps just the latest record."""
+
+
+class Position(msgspec.Struct, frozen=True):
+    """One record in the position topic."""
+
+    network: str
+    """Hash of the genesis document, in hex."""
+    participant: int | None
+    """The bank whose accounts are published, or null for all banks."""
+    readers: str
+    """The `readers` setting from relay.toml: `customers` or `bank`."""
+    height: int
+    index: int
+    """Together with `height`, the position up to which all events have been published."""
+    events: int
+    """Total number of events published to the topic."""
+    relay: str
+    """The name of the process that wrote this record. A relay that finds a different name has been
+    replaced.
+    """
+
+    @property
+    def place(self) -> Place:
+        return Place(self.height, self.index)
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """The state of a topic when a relay takes it over."""
+
+    position: Position | None
+    is_empty: bool
+    """Whether the topic has never contained an event."""
+
+
+@dataclass(frozen=True, slots=True)
+class Owner:
+    """A relay's identity: its topic, network, filter settings and process name."""
+
+    topic: str
+    network: str
+    participant: int | None
+    readers: str
+    relay: str
+
+    def at(self, place: Place, events: int) -> Position:
+        """Return the position record for `events` events published up to `place`."""
+        return Position(
+            self.network,
+            self.participant,
+            self.readers,
+            place.height,
+            place.index,
+            events,
+            self.relay,
+        )
+
+    def beginning(self, found: Standing, height: int | None) -> Position:
+        """Return the position from which to resume. `height` is the operator's starting height for
+        a new topic, or None for the first block.
+
+        Raises:
+            Misplaced: The topic belongs to another network or other accounts, or either the events
+                or the position are missing and `height` is None.
+        """
+        last = found.position
+        if last is not None:
+            self._check(last)
+        if last is not None and (last.events == 0 or not found.is_empty):
+            return self.at(last.place, last.events)
+        if height is None and last is not None:
+            raise Misplaced(
+                f"topic {self.topic} is empty, but {last.events} events were published to it, "
+                f"up to block {last.height}; it must have been deleted. To republish, run the "
+                "relay once with --from 0, or with the height that its consumers need"
+            )
+        if height is None and not found.is_empty:
+            raise Misplaced(
+                f"topic {self.topic} has events, but {self.topic}.position has no position for "
+                "them. Run the relay once with --from HEIGHT, using the block of the last "
+                "event. Consumers can discard duplicates by event id"
+            )
+        return self.at(place_before(height or 0), 0)
+
+    def _check(self, found: Position) -> None:
+        if found.network != self.network:
+            raise Misplaced(
+                f"topic {self.topic} has events from another network ({found.network[:16]}…; "
+                f"this network is {self.network[:16]}…); set a different topic in relay.toml"
+            )
+        if (found.participant, found.readers) != (self.participant, self.readers):
+            raise Misplaced(
+                f"topic {self.topic} was created for {_words(found)}, but relay.toml specifies "
+                f"{_words(self)}; set a different topic in relay.toml"
+            )
+
+
+def encode_position(position: Position) -> bytes:
+    return msgspec.json.encode(position)
+
+
+def decode_position(value: bytes | None) -> Position:
+    """Decode a position record. Raise `Misplaced` if it was not written by a relay."""
+    try:
+        return msgspec.json.decode(value or b"", type=Position)
+    except msgspec.DecodeError as error:
+        raise Misplaced(
+            f"the position topic contains a record that no relay wrote ({error})"
+        ) from None
+
+
+def place_before(height: int) -> Place:
+    """Return the position just before the first event of the block at `height`."""
+    return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
+
+
+def _words(of: Position | Owner) -> str:
+    accounts = "all accounts" if of.participant is None else f"accounts of bank {of.participant}"
+    return f"{accounts} and readers = {of.readers!r}"

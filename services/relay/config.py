@@ -1,0 +1,122 @@
+"""Configuration of the relay, loaded from `relay.toml` into a frozen dataclass.
+
+Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
+Secrets are stored in separate files.
+"""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import ClassVar, Final, Literal
+
+from pydantic import ConfigDict
+
+from tallystick.services.books.config import document_in
+from tallystick.services.books.service_settings import settings_from
+
+_TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,200}")
+_BROKER: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+)(:[0-9]{1,5})?")
+
+
+@dataclass(frozen=True, slots=True)
+class RelayConfig:
+    """The settings in `relay.toml`."""
+
+    __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
+
+    books: Path
+    """Path to books.toml, which identifies the books database and its network."""
+    brokers: tuple[str, ...]
+    """Kafka bootstrap servers, each as `HOST:PORT`. One reachable broker is enough to discover the
+    others.
+    """
+
+    topic: str = "tallystick.entries"
+    """The topic for events. The relay also uses `TOPIC.position` for its position and `TOPIC` as
+    its transactional id, so one prefix ACL covers all three.
+    """
+    participant: int | None = None
+    """Publish only the accounts of the bank with this number. By default, all accounts are
+    published.
+    """
+    readers: Literal["customers", "bank"] = "customers"
+    """The topic's audience. With `customers`, events contain only what the account holder may see.
+    With `bank`, they also contain AML findings.
+    """
+    create_topics: bool = True
+    """Whether to create missing topics."""
+    partitions: int = 6
+    """Number of partitions for a new topic, which limits how many consumers can share the work."""
+    replicas: int = -1
+    """Replication factor for a new topic, or -1 for the broker default."""
+
+    keep_days: int = 0
+    """Retention period for a new topic. 0 keeps events forever, so that consumers can compute
+    balances from them.
+    """
+
+    tls: bool = False
+    """Whether to connect to the brokers over TLS. Setting any of the three files below also enables
+    TLS.
+    """
+    tls_ca: Path | None = None
+    """PEM file with the CA that signs the brokers' certificates. Defaults to the system trust
+    store.
+    """
+    tls_certificate: Path | None = None
+    """PEM file with the relay's client certificate, for brokers that require one."""
+    tls_key: Path | None = None
+    """PEM file with the client certificate's private key."""
+    sasl: Literal["", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] = ""
+    """The SASL mechanism, or empty for no SASL authentication."""
+    user: str = ""
+    password: Path | None = None
+    """File that contains only the password."""
+
+    listen: str = "127.0.0.1:7689"
+    """Address that serves `/readyz`, `/healthz` and `/metrics` without TLS. Empty disables the
+    server.
+    """
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+
+    @property
+    def encrypted(self) -> bool:
+        return self.tls or any((self.tls_ca, self.tls_certificate, self.tls_key))
+
+
+_WANTS: Final = {"brokers": 'must be a list, such as ["127.0.0.1:9092"]'}
+
+
+def load_config(path: Path) -> RelayConfig:
+    """Load and validate relay.toml. Raise `OperationalError` listing every problem found."""
+    return settings_from(document_in(path), path, RelayConfig, _wrong, _WANTS)
+
+
+def _wrong(config: RelayConfig) -> list[str]:
+    """Return the configuration errors that type checking cannot detect."""
+    faults = []
+    if not config.brokers:
+        faults.append("brokers must list at least one address")
+    faults += [
+        f"brokers: {each!r} is not HOST:PORT"
+        for each in config.brokers
+        if not _BROKER.fullmatch(each)
+    ]
+    if not _TOPIC.fullmatch(config.topic) or config.topic in (".", ".."):
+        faults.append(
+            f"topic: {config.topic!r} is invalid; use up to 200 letters, digits, '.', '_' and '-'"
+        )
+    if config.partitions < 1:
+        faults.append("partitions must be at least 1")
+    if config.replicas < 1 and config.replicas != -1:
+        faults.append("replicas must be at least 1, or -1 for the broker default")
+    if config.keep_days < 0:
+        faults.append("keep_days must not be negative")
+    if bool(config.tls_certificate) != bool(config.tls_key):
+        faults.append("tls_certificate and tls_key must be set together")
+    if bool(config.sasl) != bool(config.user and config.password):
+        faults.append("sasl, user and password must be set together")
+    host, colon, port = config.listen.rpartition(":")
+    if config.listen and not (host and colon and port.isdecimal() and int(port) < 65_536):
+        faults.append(f"listen: {config.listen!r} is not HOST:PORT")
+    return faults

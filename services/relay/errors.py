@@ -1,0 +1,17 @@
+"""The relay's operational errors, classified by how the relay reacts to them."""
+
+from tallystick.network.wire.errors import OperationalError
+
+
+class Away(OperationalError):
+    """A temporary Kafka failure. The relay reconnects after a short delay."""
+
+
+class Misplaced(OperationalError):
+    """The topic or database does not match the relay's configuration. The operator must resolve the
+    mismatch.
+    """
+
+
+class Replaced(OperationalError):
+    """Another relay has taken over the topic, so this one must exit."""

@@ -1,0 +1,241 @@
+"""Publishes to a Kafka topic, committing each batch of events and the resulting position in one
+transaction.
+
+Opening the topic fences every relay that wrote to it earlier. Any error ends the session, and the
+next session resumes from the position stored in Kafka, so this module never needs to know whether a
+failed transaction committed. Retries are handled by `services.relay.publisher`.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import lru_cache
+from typing import Any, Final
+
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.errors import (
+    InvalidProducerEpoch,
+    KafkaError,
+    MessageSizeTooLargeError,
+    ProducerFenced,
+    RecordListTooLargeError,
+)
+from aiokafka.partitioner import murmur2
+
+from tallystick.services.relay.broker_connection import (
+    LastWords,
+    connection_options,
+    end_client,
+    sentence_of,
+)
+from tallystick.services.relay.checkpoint import (
+    KEY,
+    Position,
+    Standing,
+    decode_position,
+    encode_position,
+)
+from tallystick.services.relay.cloud_events import Message
+from tallystick.services.relay.config import RelayConfig
+from tallystick.services.relay.errors import Away, Misplaced, Replaced
+from tallystick.services.relay.topics import have_topics, position_topic
+
+BATCH_BYTES: Final = 512 * 1024
+"""Maximum size of one partition's records per request. Brokers accept 1 MB by default."""
+BATCH_BYTES_MIN: Final = 8 * 1024
+"""Minimum batch size. A smaller batch might not hold a single event."""
+OPEN_S: Final = 60.0
+"""Timeout for opening the topic. A broker that has just started must first abort any transaction
+that a killed relay left open.
+"""
+PUBLISH_S: Final = 15.0
+"""Timeout for publishing one transaction."""
+TRANSACTION_MS: Final = 20_000
+"""Time after which the broker aborts a killed relay's transaction, unless the next relay does so
+first. Until then, `read_committed` consumers receive no events.
+"""
+LOOK_BACK: Final = 64
+"""Number of records initially read to find the latest position. Compaction can lag by a day."""
+FENCED_S: Final = 60.0
+"""How long a fenced relay waits for another relay's name to appear in the position topic. None may
+appear, because a broker also fences a relay that was suspended.
+"""
+FENCED_LOOK_S: Final = 2.0
+"""Polling interval while a fenced relay checks for a successor."""
+
+
+class KafkaTopic:
+    """A transactional producer for the event topic and its position topic. Implements
+    `relaying.Topic`.
+    """
+
+    def __init__(self, config: RelayConfig, relay: str) -> None:
+        """Prepare to publish. `relay` is this process's unique name, which is stored in each
+        `Position`.
+        """
+        self._config = config
+        self._options = connection_options(config)
+        self._relay = relay
+        self._topic = config.topic
+        self._positions = TopicPartition(position_topic(config.topic), 0)
+        self._producer: Any = None
+        self._partitions = 0
+        self._batch_bytes = BATCH_BYTES
+        self._aiokafka = LastWords()
+
+    async def open(self) -> Standing:
+        """Take over the topic, fencing earlier relays, and return its current state."""
+        with self._worded():
+            async with asyncio.timeout(OPEN_S):
+                await have_topics(self._config, self._options)
+                self._producer = AIOKafkaProducer(
+                    **self._options,
+                    transactional_id=self._topic,
+                    transaction_timeout_ms=TRANSACTION_MS,
+                    max_batch_size=self._batch_bytes,
+                    max_request_size=2 * BATCH_BYTES,
+                )
+                await self._producer.start()
+                self._partitions = len(await self._producer.partitions_for(self._topic))
+                return await self._standing()
+
+    async def publish(self, messages: Sequence[Message], position: Position) -> None:
+        """Commit the messages and the position in one transaction. After an error the outcome is
+        unknown, and the caller must reopen the topic.
+        """
+        try:
+            with self._worded():
+                async with asyncio.timeout(PUBLISH_S):
+                    await self._transaction(messages, position)
+        except Away as error:
+            if isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch):
+                await self._see_who_fenced()
+            if isinstance(error.__cause__, MessageSizeTooLargeError | RecordListTooLargeError):
+                self._take_smaller()
+            raise
+
+    async def close(self) -> None:
+        """Close the session, discarding any uncommitted transaction."""
+        producer, self._producer = self._producer, None
+        if producer is None:
+            return
+        producer._closed = True  # `stop` waits for delivery, and the broker may be down for hours
+        await end_client(producer._sender.close)
+        await end_client(producer.client.close)
+
+    async def _transaction(self, messages: Sequence[Message], position: Position) -> None:
+        producer = self._producer
+        await producer.begin_transaction()
+        now_ms = time.time_ns() // 1_000_000
+        sent = []
+        for partition, batches in self._batches(messages, now_ms).items():
+            sent += [
+                await producer.send_batch(each, self._topic, partition=partition)
+                for each in batches
+            ]
+        last = producer.create_batch()
+        last.append(timestamp=now_ms, key=KEY, value=encode_position(position))
+        sent.append(
+            await producer.send_batch(
+                last, self._positions.topic, partition=self._positions.partition
+            )
+        )
+        await asyncio.gather(*sent)
+        await producer.commit_transaction()
+
+    def _batches(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
+        """Group messages into aiokafka batches by partition. Records are stamped with the current
+        time, because with block times, retention would delete old events immediately.
+        """
+        new = self._producer.create_batch
+        found: dict[int, list[Any]] = defaultdict(lambda: [new()])
+        for each in messages:
+            batches = found[partition_of(each.key, self._partitions)]
+            content = {
+                "timestamp": now_ms,
+                "key": each.key,
+                "value": each.value,
+                "headers": each.headers,
+            }
+            if batches[-1].append(**content) is None:
+                batches.append(new())
+                batches[-1].append(**content)
+        return found
+
+    async def _standing(self) -> Standing:
+        """Return the latest committed position and whether the topic has ever contained events."""
+        consumer = AIOKafkaConsumer(
+            **self._options,
+            isolation_level="read_committed",
+            enable_auto_commit=False,
+            auto_offset_reset="earliest",
+        )
+        await consumer.start()
+        try:
+            events = [TopicPartition(self._topic, number) for number in range(self._partitions)]
+            ends = await consumer.end_offsets([self._positions, *events])
+            consumer.assign([self._positions])
+            value = await self._newest_before(consumer, ends[self._positions])
+            position = None if value is None else decode_position(value)
+            return Standing(position, is_empty=not any(ends[each] for each in events))
+        finally:
+            await end_client(consumer.stop)
+
+    async def _newest_before(self, consumer: Any, end: int) -> bytes | None:
+        """Return the latest committed record in the position topic, which may be followed by many
+        aborted records.
+        """
+        back, value = LOOK_BACK, None
+        while value is None:
+            begin = max(0, end - back)
+            consumer.seek(self._positions, begin)
+            while await consumer.position(self._positions) < end:
+                for records in (await consumer.getmany(timeout_ms=200)).values():
+                    value = records[-1].value
+            if begin == 0:
+                break
+            back *= 16
+        return value
+
+    async def _see_who_fenced(self) -> None:
+        """Wait up to `FENCED_S` for another relay to write its name, and raise `Replaced` if one
+        does. Without this wait, two relays could fence each other forever.
+        """
+        end_s = time.monotonic() + FENCED_S
+        while time.monotonic() < end_s:
+            await asyncio.sleep(FENCED_LOOK_S)
+            with self._worded():
+                async with asyncio.timeout(OPEN_S):
+                    last = (await self._standing()).position
+            if last is not None and last.relay != self._relay:
+                raise Replaced(
+                    f"another relay ({last.relay}) has taken over topic {self._topic}; exiting"
+                )
+
+    def _take_smaller(self) -> None:
+        self._batch_bytes //= 2
+        if self._batch_bytes < BATCH_BYTES_MIN:
+            raise Misplaced(
+                f"topic {self._topic} rejects even the smallest batch of events; increase its "
+                "max.message.bytes"
+            )
+
+    @contextmanager
+    def _worded(self) -> Iterator[None]:
+        """Convert Kafka errors into `Away` with a readable message."""
+        self._aiokafka.words = ""
+        try:
+            yield
+        except (KafkaError, TimeoutError, OSError, AssertionError) as error:
+            # aiokafka raises AssertionError when a background error has left its producer in an
+            # unexpected state.
+            raise Away(sentence_of(error, self._topic, self._aiokafka.words)) from error
+
+
+@lru_cache(maxsize=65_536)
+def partition_of(key: bytes, partitions: int) -> int:
+    """Return the partition that Kafka's default partitioner chooses for `key`."""
+    chosen: int = (murmur2(key) & 0x7FFFFFFF) % partitions
+    return chosen

@@ -1,0 +1,207 @@
+"""The relay's main loop, which copies events from the books database to a topic, resuming from the
+topic's position.
+
+This module handles retries, status reporting and idle position updates. The database and the topic
+are accessed through the `Source` and `Topic` interfaces. Any topic error ends the session, and the
+next session resumes from the stored position, so no event is lost or duplicated.
+"""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+import structlog
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.view_models import AsOf
+from tallystick.services.relay.checkpoint import Owner, Position, Standing
+from tallystick.services.relay.cloud_events import Message, common_headers, message_of
+from tallystick.services.relay.errors import Away, Misplaced
+from tallystick.services.relay.event_reader import Read
+
+PAYMENTS_MAX: Final = 2_000
+"""Maximum number of payments per transaction: at most 4,000 events, or about 4 MB."""
+LOOK_S: Final = 0.05
+"""Polling interval when the books database has no new payments."""
+AGAIN_S: Final = 1.0
+"""Retry delay when Kafka or the database is unavailable."""
+IDLE_S: Final = 10.0
+"""Interval for writing the position when there are no events, so that a restart does not reread
+many empty blocks.
+"""
+
+START: Final = Place(0, 0)
+
+log = structlog.get_logger("relay")
+
+
+class Source(Protocol):
+    """Interface for reading events in ledger order."""
+
+    async def after(self, place: Place, payments_max: int) -> Read: ...
+
+
+class Topic(Protocol):
+    """Interface for publishing events. Methods raise `Away` on a temporary failure, after which the
+    topic is reopened.
+    """
+
+    async def open(self) -> Standing: ...
+
+    async def publish(self, messages: Sequence[Message], position: Position) -> None: ...
+
+    async def close(self) -> None: ...
+
+
+@dataclass(slots=True)
+class Progress:
+    """The relay's status and counters, for health checks and metrics."""
+
+    waits: str = "the relay has not started publishing yet"
+    """Why publishing is currently blocked, or empty if it is not."""
+    published: Place = START
+    """The position up to which all events have been published."""
+    published_ms: int = 0
+    """The time of the block at `published`."""
+    books_height: int = 0
+    books_ms: int = 0
+    events: int = 0
+    transactions: int = 0
+    interruptions: int = 0
+
+    def see(self, newest: AsOf) -> None:
+        """Record the latest block in the books database."""
+        self.books_height, self.books_ms = newest.height, newest.time_ms
+
+    @property
+    def lag_blocks(self) -> int:
+        return max(0, self.books_height - self.published.height)
+
+    @property
+    def lag_ms(self) -> int:
+        """The time between the last published block and the latest block in the books database, or
+        0 if unknown.
+        """
+        known = self.lag_blocks and self.published_ms
+        return max(0, self.books_ms - self.published_ms) if known else 0
+
+
+@dataclass(slots=True)
+class Relay:
+    """Publishes events from a source to one topic."""
+
+    source: Source
+    topic: Topic
+    owner: Owner
+    name: str
+    """The CloudEvents `source` attribute."""
+    begin: int | None = None
+    """The starting height for a new topic, or None for the first block."""
+    progress: Progress = field(default_factory=Progress)
+    look_s: float = LOOK_S
+    again_s: float = AGAIN_S
+    payments_max: int = PAYMENTS_MAX
+    ending: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set this event to stop gracefully after the current transaction."""
+    _written_s: float = 0.0
+
+    async def run(self, once: bool = False) -> None:
+        """Publish events until `ending` is set or, with `once`, until all events that existed at
+        the start are published. May raise `Misplaced` or `Replaced`.
+        """
+        while not self.ending.is_set():
+            try:
+                position = self.owner.beginning(await self.topic.open(), self.begin)
+                await self._send((), position)  # announce our name to any fenced relay
+                log.info("goes on", topic=self.owner.topic, after=str(position.place))
+                self.begin = None
+                await self._publish(position, once)
+                return
+            except Away as error:
+                self.progress.interruptions += 1
+                self._wait(str(error))
+            finally:
+                await self.topic.close()
+            await self._rest(self.again_s)
+
+    async def _publish(self, position: Position, once: bool) -> None:
+        """Publish the events after `position`, reading the next batch while the current one is
+        being sent.
+        """
+        common, goal = common_headers(self.name), START
+        reading = asyncio.create_task(self._read(position.place))
+        try:
+            while (read := await reading) is not None:
+                goal = goal if goal != START else read.newest
+                is_last = once and read.until >= goal
+                if not read.is_level:
+                    reading = asyncio.create_task(self._read(read.until))
+                messages = [message_of(event, common) for event in read.events]
+                position = self.owner.at(read.until, position.events + len(messages))
+                if messages or is_last or time.monotonic() - self._written_s > IDLE_S:
+                    await self._send(messages, position)
+                self._note(read)
+                if is_last:
+                    return
+                if read.is_level:
+                    await self._rest(self.look_s)
+                    reading = asyncio.create_task(self._read(read.until))
+        finally:
+            reading.cancel()
+
+    async def _read(self, place: Place) -> Read | None:
+        """Return the next batch, retrying until the books database can provide it. Return None if
+        the relay is stopping.
+        """
+        while not self.ending.is_set():
+            try:
+                read = await self.source.after(place, self.payments_max)
+            except Misplaced:
+                raise
+            except (OperationalError, Refused) as error:
+                self._wait(error.detail if isinstance(error, Refused) else str(error))
+            else:
+                if read.as_of.height >= place.height:
+                    return read
+                self._wait(
+                    f"the topic has events up to block {place.height}, but the books database "
+                    f"is only at block {read.as_of.height}: it was rolled back or follows "
+                    "lagging nodes. Publishing resumes when it catches up"
+                )
+            await self._rest(self.again_s)
+        return None
+
+    async def _rest(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.ending.wait()
+
+    async def _send(self, messages: Sequence[Message], position: Position) -> None:
+        await self.topic.publish(messages, position)
+        self._written_s = time.monotonic()
+        self.progress.events += len(messages)
+        self.progress.transactions += 1
+
+    def _note(self, read: Read) -> None:
+        """Update the status after a published batch, and log if publishing has resumed."""
+        progress = self.progress
+        progress.published, progress.published_ms = read.until, read.until_ms
+        progress.see(read.as_of)
+        if progress.waits:
+            log.info("publishes", topic=self.owner.topic, after=str(read.until))
+            progress.waits = ""
+
+    def _wait(self, why: str) -> None:
+        """Record why publishing is blocked, and log each new reason once."""
+        if _gist(why) != _gist(self.progress.waits):
+            log.warning("waits", topic=self.owner.topic, why=why)
+        self.progress.waits = why
+
+
+def _gist(why: str) -> str:
+    """Strip aiokafka's detail in parentheses from a message, because it varies between attempts."""
+    return why.partition(" (")[0]

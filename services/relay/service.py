@@ -1,0 +1,119 @@
+"""Implements `tallystick relay run`: connects the books database, the Kafka topic and the
+monitoring endpoint.
+"""
+
+import asyncio
+import os
+import signal
+import socket
+from collections.abc import Callable
+from secrets import token_hex
+from typing import Final
+
+import structlog
+import uvloop
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.process.supervisor import tune_collector
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.processes import open_books
+from tallystick.services.relay.books_source import BooksSource
+from tallystick.services.relay.checkpoint import Owner
+from tallystick.services.relay.cloud_events import source_of
+from tallystick.services.relay.config import RelayConfig
+from tallystick.services.relay.errors import Replaced
+from tallystick.services.relay.event_reader import Wanted
+from tallystick.services.relay.health import Door
+from tallystick.services.relay.kafka_producer import KafkaTopic
+from tallystick.services.relay.publisher import Relay
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+EXIT_REPLACED: Final = 70
+"""Exit code that prevents an automatic restart, as for a halted node. Otherwise two relays would
+keep replacing each other.
+"""
+
+END_S: Final = 10.0
+"""Grace period for the last transaction after a shutdown signal."""
+
+log = structlog.get_logger("relay")
+
+
+def run_relay(
+    config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
+) -> int:
+    """Publish until SIGTERM, or with `once` until caught up, and return the exit code. `ready` is
+    called with the monitoring address.
+    """
+    configure_logging("relay", config.log_level)
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(_live(config, begin, once, ready))
+    finally:
+        LOG.finish()
+
+
+async def _live(
+    config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
+) -> int:
+    books = load_books(config.books)
+    try:
+        genesis = NetworkFile.load(books.network).genesis
+    except BadFile as error:
+        raise OperationalError(f"{config.books}: network: {error}") from None
+    banks = {each.id: each.name for each in genesis.participants}
+    if config.participant is not None and config.participant not in banks:
+        known = ", ".join(f"{number} ({name})" for number, name in banks.items())
+        raise OperationalError(
+            f"participant: there is no bank {config.participant}; the network's banks are {known}"
+        )
+    database = open_books(books, config.books)
+    wanted = Wanted(config.participant, config.readers == "bank")
+    owner = Owner(
+        config.topic, genesis_hash(genesis).hex(), config.participant, config.readers, _own_name()
+    )
+    name = source_of(chain_of(genesis_hash(genesis)), books.name)
+    source = BooksSource(database, genesis, wanted)
+    relay = Relay(source, KafkaTopic(config, owner.relay), owner, name, begin)
+    door = Door(relay.progress, config.listen, source.newest)
+    try:
+        await door.start()
+        tune_collector()
+        return await _until_the_end(relay, once, lambda: ready(door.address))
+    finally:
+        await door.stop()
+        await database.close()
+
+
+async def _until_the_end(relay: Relay, once: bool, ready: Callable[[], None]) -> int:
+    """Run the relay until it finishes, is replaced or receives a signal, and return the exit code.
+    After a signal it has `END_S` to finish its transaction. `ready` is called once the signal
+    handlers are installed.
+    """
+    loop, publishing = asyncio.get_running_loop(), asyncio.create_task(relay.run(once))
+
+    def end() -> None:
+        relay.ending.set()
+        loop.call_later(END_S, publishing.cancel)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, end)
+    ready()
+    try:
+        await publishing
+    except Replaced as replaced:
+        log.critical("ends", why=str(replaced))
+        return EXIT_REPLACED
+    except asyncio.CancelledError:
+        log.warning("ends within a transaction, which the next relay undoes")
+    return 0
+
+
+def _own_name() -> str:
+    """Return a unique name for this process that lets an operator identify which relay has taken
+    over.
+    """
+    return f"{socket.gethostname()}:{os.getpid()}:{token_hex(4)}"

@@ -1,0 +1,77 @@
+"""Creates the relay's two Kafka topics, for events and for the position, if they are missing."""
+
+from typing import Any, Final
+
+from aiokafka.admin import AIOKafkaAdminClient, NewTopic
+from aiokafka.errors import TopicAlreadyExistsError, for_code
+
+from tallystick.services.relay.broker_connection import end_client
+from tallystick.services.relay.config import RelayConfig
+from tallystick.services.relay.errors import Misplaced
+
+POSITION_SETTINGS: Final = {"cleanup.policy": "compact", "segment.bytes": "16777216"}
+"""Settings for the position topic, in which only the latest record matters. Segments are small
+because Kafka compacts only full segments.
+"""
+
+
+DAY_MS: Final = 86_400_000
+
+
+def entries_settings(config: RelayConfig) -> dict[str, str]:
+    """Return the settings for the event topic. Without them, Kafka's default retention (normally
+    seven days) would delete events, and balances computed from the topic would be wrong.
+    """
+    keep_ms = config.keep_days * DAY_MS or -1
+    return {"cleanup.policy": "delete", "retention.ms": str(keep_ms), "retention.bytes": "-1"}
+
+
+def position_topic(topic: str) -> str:
+    return f"{topic}.position"
+
+
+async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
+    """Ensure that both topics exist. If one is missing and `create_topics` is off, raise
+    `Misplaced` with the commands that create them.
+    """
+    admin = AIOKafkaAdminClient(**options)
+    await admin.start()
+    try:
+        there = set(await admin.list_topics())
+        missing = [each for each in _wanted(config) if each.name not in there]
+        if missing and not config.create_topics:
+            raise Misplaced(
+                "\n".join(("the relay's topics are missing; create them with:", *commands(config)))
+            )
+        if missing:
+            answer = await admin.create_topics(missing)
+            for name, code, *_ in answer.topic_errors:
+                if code and for_code(code) is not TopicAlreadyExistsError:
+                    raise for_code(code)(name)
+    finally:
+        await end_client(admin.close)
+
+
+def _wanted(config: RelayConfig) -> list[NewTopic]:
+    assignments: dict[int, list[int]] = {}  # aiokafka needs this to use the default replication
+    given = assignments if config.replicas == -1 else None
+    return [
+        NewTopic(config.topic, config.partitions, config.replicas, given, entries_settings(config)),
+        NewTopic(position_topic(config.topic), 1, config.replicas, given, POSITION_SETTINGS),
+    ]
+
+
+def commands(config: RelayConfig) -> list[str]:
+    """Return the `kafka-topics.sh` commands that create both topics."""
+    begin = (
+        f"kafka-topics.sh --bootstrap-server {config.brokers[0]} --create --if-not-exists --topic"
+    )
+    copies = "" if config.replicas == -1 else f" --replication-factor {config.replicas}"
+    ours, its = (
+        "".join(f" --config {key}={value}" for key, value in settings.items())
+        for settings in (entries_settings(config), POSITION_SETTINGS)
+    )
+    return [
+        f"  {begin} {config.topic} --partitions {config.partitions}{copies}{ours}",
+        f"  {begin} {position_topic(config.topic)} --partitions 1{copies}{its}",
+    ]

@@ -1,0 +1,105 @@
+"""Every metric that an alarm asks for is one that a node, the books, the relay, the hub or the fraud service has, with the labels that the alarm names."""
+
+import asyncio
+import re
+import time
+from dataclasses import replace
+
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+
+from tallystick.cli.alerts.alert_rule import Alarm
+from tallystick.cli.alerts.prometheus_config import ALARMS
+from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.node.api.app import HANDLERS
+from tallystick.node.api.dependencies import PARTS
+from tallystick.node.api.metrics import Meters
+from tallystick.node.api.routes import ROUTES
+from tallystick.node.composition import compose_node
+from tallystick.node.config import load_config
+from tallystick.server.auth.oidc_discovery import Issuers
+from tallystick.server.http.access_control import Gate
+from tallystick.server.http.middleware import Front, make_frame
+from tallystick.server.process.credential_expiry import Expiring, Expiry, Kind
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.redis_quotas import sharing_gauge
+from tallystick.services.books.api.status_handlers import BooksGauges
+from tallystick.services.books.cache.metrics import CacheMeters
+from tallystick.services.fraud.health import Progress as FraudProgress
+from tallystick.services.iso.metrics import Watch
+from tallystick.services.relay.health import Meters as RelayMeters
+from tallystick.services.relay.publisher import Progress
+
+BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
+"""Labels that prometheus.yml gives to all that a server says."""
+
+
+@pytest.fixture(scope="module")
+def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
+    """Name → labels, from the registries that the servers show."""
+    folder = tmp_path_factory.mktemp("network")
+    found(Plan(folder, members=2, banks=2), 1_700_000_000_000)
+    others = CollectorRegistry()
+    others.register(RelayMeters(Progress()))
+    others.register(FraudProgress())
+    expiring = Expiring(lambda: [Expiry(Kind.TOKEN, "books", 1)])
+    expiring.look()
+    others.register(expiring)
+    BooksGauges(others)
+    Watch(others, None, lambda: 0)
+    CacheMeters(others)
+    sharing_gauge(others)
+    Issuers(folder, lambda: None, others)
+
+    async def node() -> dict[str, set[str]]:
+        config = load_config(folder / "nodes" / "bank-a" / "node.toml")
+        made = compose_node(replace(config, score_service="http://127.0.0.1:1"))
+        try:
+            return labels_in(made.api.server._runner.app[PARTS].registry)
+        finally:
+            await made.parts[0].stop()
+
+    known = {"up": set[str]()}
+    for found_there in (labels_in(others), asyncio.run(node())):
+        for name, labels in found_there.items():
+            known.setdefault(name, set()).update(labels)
+    return known
+
+
+def test_counters_that_alarms_watch_are_there_before_the_first_error() -> None:
+    """`increase` of a counter that begins with the errors is 0."""
+    meters = Meters(registry := CollectorRegistry())
+    front = Front(Gate(None, {}), Quotas(1, 1, 1, time.monotonic), meters)
+    make_frame(front, ROUTES, HANDLERS)
+    shown = generate_latest(registry).decode()
+    for series in (
+        'tallystick_http_requests_total{route="submit",status="500"}',
+        'tallystick_http_requests_total{route="none",status="500"}',
+        'tallystick_submitted_transactions_total{reason="OVERLOADED",state="refused"}',
+    ):
+        assert f"{series} 0.0" in shown
+
+
+def labels_in(registry: CollectorRegistry) -> dict[str, set[str]]:
+    known: dict[str, set[str]] = {}
+    for collector, names in registry._collector_to_names.items():
+        for name in names:  # metrics that count something, perhaps nothing yet
+            known[name] = set(getattr(collector, "_labelnames", ()))
+    for family in registry.collect():  # those that are read when somebody scrapes
+        for sample in family.samples:
+            known.setdefault(sample.name, set()).update(sample.labels)
+        if not family.samples:
+            known.setdefault(family.name + "_total" * (family.type == "counter"), set())
+    return known
+
+
+@pytest.mark.parametrize("alarm", ALARMS, ids=lambda alarm: alarm.name)
+def test_what_an_alarm_asks_for_is_there(alarm: Alarm, metrics: dict[str, set[str]]) -> None:
+    named = re.findall(r"\b(up|tallystick_\w+|process_\w+)(?:\{([^}]*)\})?", alarm.expression)
+    assert named
+    for name, selected in named:
+        assert name in metrics
+        labels = set(re.findall(r"(\w+)\s*[=!]", selected))
+        if name.startswith("tallystick_"):
+            labels |= {each for by in re.findall(r"by \(([^)]*)\)", alarm.expression) for each in by.split(", ")}  # fmt: skip
+        assert labels <= metrics[name] | BY_PROMETHEUS

@@ -1,0 +1,258 @@
+"""Every alarm fires on what it is about and on nothing else, names metrics that there are, and has its section in the manual."""
+
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tallystick.cli.alerts.alert_rule import MANUAL, Alarm
+from tallystick.cli.alerts.prometheus_config import ALARMS, CAUSES, Watched, rules_file
+from tallystick.cli.alerts.yaml_writer import to_yaml
+
+ROOT = Path(__file__).resolve().parents[4]
+NEEDS_PROMTOOL = pytest.mark.skipif(
+    shutil.which("promtool") is None, reason="promtool is not installed: apt-get install prometheus"
+)
+
+HEALTHY = {
+    'up{tallystick="member"}': "1",
+    'up{tallystick="observer"}': "1",
+    'up{tallystick="books"}': "1",
+    'up{tallystick="relay"}': "1",
+    'up{tallystick="web3"}': "1",
+    'up{tallystick="hub"}': "1",
+    "tallystick_iso_oldest_seconds{}": "3600",
+    "tallystick_relay_publishes{}": "1",
+    "tallystick_relay_lag_seconds{}": "2",
+    'up{tallystick="fraud"}': "1",
+    "tallystick_fraud_ready{}": "1",
+    "tallystick_fraud_lag_seconds{}": "60",
+    "tallystick_fraud_score_drift{}": "0",
+    "tallystick_fraud_feature_drift{}": "0",
+    "tallystick_fraud_models_fault{}": "0",
+    'tallystick_scores_total{result="scored"}': "0+91x40",
+    'tallystick_scores_total{result="missing"}': "0+9x40",
+    'process_start_time_seconds{tallystick="member"}': "5",
+    'tallystick_block_age_seconds{tallystick="member"}': "1",
+    'tallystick_view{tallystick="member"}': "7",
+    "tallystick_halted{}": "0",
+    "tallystick_ready{}": "1",
+    "tallystick_quorum_missing{}": "0",
+    "tallystick_members_down{}": "0",
+    "tallystick_members_accused{}": "0",
+    "tallystick_clock_trouble{}": "0",
+    "tallystick_disk_trouble{}": "0",
+    "tallystick_disk_free_bytes{}": "50000000000",
+    "tallystick_configuration_usable{}": "1",
+    'tallystick_credentials_usable{file="jwks.json"}': "1",
+    "tallystick_peers_misconfigured{}": "0",
+    'tallystick_peer_garbage_total{peer="2"}': "3",
+    'tallystick_submitted_transactions_total{reason="OVERLOADED",state="refused"}': "9",
+    'tallystick_http_requests_total{route="submit",status="500"}': "2",
+    "tallystick_log_lines_dropped_total{}": "4",
+    "tallystick_books_up{}": "1",
+    "tallystick_books_webhook_events_given_up{}": "0",
+    "tallystick_limits_shared{}": "1",
+    "tallystick_books_cache_errors_total{}": "8",
+    "tallystick_books_cache_refused_total{}": "1",
+    'tallystick_issuer_silent_seconds{issuer="bank-a"}': "0",
+    'tallystick_issuer_keys{issuer="bank-a"}': "2",
+    "tallystick_books_block_age_seconds{}": "2",
+    'tallystick_books_open_alarms{kind="balance"}': "0",
+    'tallystick_books_open_alarms{kind="two-blocks"}': "0",
+    'tallystick_books_open_alarms{kind="history-gone"}': "0",
+    'tallystick_books_open_alarms{kind="people-keys"}': "0",
+    'tallystick_expires_seconds{kind="token",name="books"}': "300000000",
+}
+"""Series → its value in each minute. Time begins at 0 here, so what expires does so in ten years."""
+
+WATCHED = Watched("n", (), "token", token_end_s=300_000_000)
+DAY = 86_400
+WRONG = {
+    "NodeDown": ('up{tallystick="member"}', "0"),
+    "ObserverDown": ('up{tallystick="observer"}', "0"),
+    "NothingSettles": ('tallystick_block_age_seconds{tallystick="member"}', "11"),
+    "NodeHalted": ("tallystick_halted{}", "1"),
+    "CutOff": ("tallystick_quorum_missing{}", "1"),
+    "MemberUnreachable": ("tallystick_members_down{}", "1"),
+    "NodeNotReady": ("tallystick_ready{}", "0"),
+    "NodeRestarts": ('process_start_time_seconds{tallystick="member"}', "5+60x30"),
+    "LeadersFail": ('tallystick_view{tallystick="member"}', "7+1x30"),
+    "MemberAccused": ("tallystick_members_accused{}", "1"),
+    "ClockWrong": ("tallystick_clock_trouble{}", "1"),
+    "DiskInTrouble": ("tallystick_disk_trouble{}", "1"),
+    "DiskFillsUp": ("tallystick_disk_free_bytes{}", "4900000000"),
+    "ConfigurationUnusable": ("tallystick_configuration_usable{}", "0"),
+    "CredentialsUnusable": ('tallystick_credentials_usable{file="jwks.json"}', "0"),
+    "PeerMisconfigured": ("tallystick_peers_misconfigured{}", "1"),
+    "PeerTalksGarbage": ('tallystick_peer_garbage_total{peer="2"}', "3+1x30"),
+    "ClientsTurnedAway": (
+        'tallystick_submitted_transactions_total{reason="OVERLOADED",state="refused"}',
+        "9+50x30",
+    ),
+    "AnswersFail": ('tallystick_http_requests_total{route="submit",status="500"}', "2+1x30"),
+    "LogLinesLost": ("tallystick_log_lines_dropped_total{}", "4+1x30"),
+    "BooksDown": ('up{tallystick="books"}', "0"),
+    "BooksDatabaseDown": ("tallystick_books_up{}", "0"),
+    "BooksBehind": ("tallystick_books_block_age_seconds{}", "61"),
+    "IssuerSilent": ('tallystick_issuer_silent_seconds{issuer="bank-a"}', "901"),
+    "IssuerWithoutKeys": ('tallystick_issuer_keys{issuer="bank-a"}', "0"),
+    "PaymentsLapse": ("tallystick_books_waiting_lapsing{}", "2"),
+    "WebhooksGivenUp": ("tallystick_books_webhook_events_given_up{}", "3"),
+    "LimitsAlone": ("tallystick_limits_shared{}", "0"),
+    "CacheSilent": ("tallystick_books_cache_errors_total{}", "8+1x30"),
+    "CacheForged": ("tallystick_books_cache_refused_total{}", "1+1x30"),
+    "BooksDiffer": ('tallystick_books_open_alarms{kind="balance"}', "2"),
+    "TwoBlocks": ('tallystick_books_open_alarms{kind="two-blocks"}', "1"),
+    "HistoryGone": ('tallystick_books_open_alarms{kind="history-gone"}', "1"),
+    "PeopleKeysMismatch": ('tallystick_books_open_alarms{kind="people-keys"}', "1"),
+    "Web3DoorDown": ('up{tallystick="web3"}', "0"),
+    "RelayDown": ('up{tallystick="relay"}', "0"),
+    "RelayWaits": ("tallystick_relay_publishes{}", "0"),
+    "RelayBehind": ("tallystick_relay_lag_seconds{}", "61"),
+    "FraudDown": ('up{tallystick="fraud"}', "0"),
+    "FraudNotReady": ("tallystick_fraud_ready{}", "0"),
+    "FraudBehind": ("tallystick_fraud_lag_seconds{}", "61"),
+    "FraudScoresDrift": ("tallystick_fraud_score_drift{}", "1"),
+    "FraudFeaturesDrift": ("tallystick_fraud_feature_drift{}", "1"),
+    "FraudModelsFault": ("tallystick_fraud_models_fault{}", "1"),
+    "ScoresMissing": ('tallystick_scores_total{result="missing"}', "0+11x30"),
+    "HubDown": ('up{tallystick="hub"}', "0"),
+    "MessagesWait": ("tallystick_iso_oldest_seconds{}", "3601"),
+    "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY)),
+    "ExpiresIn30Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(29 * DAY)),
+    "ExpiresIn7Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(6 * DAY)),
+    "Expired": ('tallystick_expires_seconds{kind="token",name="books"}', "100"),
+}
+"""Alarm → the series that is different then."""
+
+
+def test_every_alarm_has_a_name_of_its_own_and_a_case_here() -> None:
+    assert sorted(each.name for each in ALARMS) == sorted(WRONG)
+
+
+def test_every_alarm_has_a_section_in_the_manual_and_every_section_an_alarm() -> None:
+    text = (ROOT / MANUAL).read_text()
+    sections = {heading.lower() for heading in re.findall(r"^### (\w+)$|^## (Expires)$", text, re.MULTILINE) for heading in heading if heading}  # fmt: skip
+    assert {each.anchor for each in ALARMS} == sections
+
+
+def test_the_manual_says_how_urgent_each_alarm_is() -> None:
+    text = (ROOT / MANUAL).read_text()
+    for each in ALARMS:
+        if not each.section:
+            section = text.split(f"### {each.name}\n")[1]
+            assert section.strip().startswith(f"**{each.severity.value.capitalize()}.**"), each.name
+
+
+def test_what_holds_an_alarm_back_is_an_alarm_itself() -> None:
+    names = {each.name for each in ALARMS}
+    for cause, held_back, _ in CAUSES:
+        assert set(cause.split("|")) <= names
+        assert held_back == ".+" or set(held_back.split("|")) <= names
+
+
+def test_texts_name_only_labels_that_their_alarm_has() -> None:
+    """Prometheus writes nothing in the place of a label that is not there."""
+    for each in ALARMS:
+        by = re.search(r"by \(([^)]*)\)", each.expression)
+        if by is None:
+            labels = {"network", "node", "instance", *_labels_of(each)}
+        else:
+            labels = {name.strip() for name in by.group(1).split(",")}
+        said = set(re.findall(r"\$labels\.(\w+)", each.summary + each.description))
+        assert said <= labels, each.name
+
+
+def _labels_of(alarm: Alarm) -> Iterator[str]:
+    series, _ = WRONG[alarm.name]
+    yield from re.findall(r'(\w+)="', series)
+
+
+@NEEDS_PROMTOOL
+def test_promtool_finds_no_fault_in_the_rules(tmp_path: Path) -> None:
+    path = tmp_path / "rules.yml"
+    path.write_text(rules_file(WATCHED))
+    run = subprocess.run(
+        ["promtool", "check", "rules", path], capture_output=True, text=True, check=False
+    )
+    assert run.returncode == 0, run.stderr
+    assert f"{len(ALARMS) + 1} rules found" in run.stdout
+
+
+@pytest.mark.control("PCI 10.7.2", "each alarm fires when its part fails")
+@NEEDS_PROMTOOL
+def test_each_alarm_fires_on_its_own_trouble_alone_and_none_on_a_healthy_network(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "rules.yml").write_text(rules_file(WATCHED))
+    tests = [_case("", {})]
+    tests += [_case(alarm, {series: values}) for alarm, (series, values) in WRONG.items()]
+    path = tmp_path / "test.yml"
+    path.write_text(to_yaml({"rule_files": ["rules.yml"], "tests": tests}))
+    run = subprocess.run(
+        ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
+@NEEDS_PROMTOOL
+def test_errors_in_a_burst_right_after_a_start_call_somebody(tmp_path: Path) -> None:
+    """Prometheus first sees the counter when it already stands at 40. Of a server that runs for long, that says nothing."""
+    (tmp_path / "rules.yml").write_text(rules_file(WATCHED))
+    labels = '{network="n",node="bank-a"'
+    errors = f'tallystick_http_requests_total{labels},route="submit",status="500"}}'
+    tests = [
+        {
+            "interval": "15s",
+            "input_series": [
+                {"series": errors, "values": "_x20 40x60"},
+                {"series": f"process_start_time_seconds{labels}}}", "values": f"{start_s}x80"},
+            ],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname) (ALERTS{alertname="AnswersFail",alertstate="firing"})',
+                    "eval_time": "6m",
+                    "exp_samples": [{"labels": '{alertname="AnswersFail"}', "value": 1}] * told,
+                }
+            ],
+        }
+        for start_s, told in ((290, 1), (-10_000, 0))
+    ]
+    path = tmp_path / "test.yml"
+    path.write_text(to_yaml({"rule_files": ["rules.yml"], "tests": tests}))
+    run = subprocess.run(
+        ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
+def _case(alarm: str, wrong: dict[str, str]) -> dict[str, object]:
+    """After 20 minutes this alarm fires, and no other; after 40 if it waits longer, or none is to fire. Of each value there is one a minute."""
+    is_quick = any(each.name == alarm and each.lasts_s < 1_200 for each in ALARMS)
+    series = {
+        _placed(name): values if "x" in values else f"{values}+0x40"
+        for name, values in {**HEALTHY, **wrong}.items()
+    }
+    firing = [{"labels": f'{{alertname="{alarm}"}}', "value": 1}] if alarm else []
+    return {
+        "name": alarm or "healthy",
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {
+                "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                "eval_time": "20m" if is_quick else "40m",
+                "exp_samples": firing,
+            }
+        ],
+    }
+
+
+def _placed(series: str) -> str:
+    """With the labels that Prometheus adds."""
+    name, _, labels = series.partition("{")
+    return f'{name}{{network="n",node="{name}",{labels}'.replace(",}", "}")

@@ -1,0 +1,57 @@
+"""An address means one account, or the error says why it means none."""
+
+import pytest
+
+from tallystick.network.ethereum.addresses import Holder, found_at, payee_at, payer_of
+from tallystick.network.ethereum.errors import REVERTED, RpcError
+from tests.unit.network.ethereum.ledger import Shelf
+
+KEY, OTHER_KEY, STRANGER = b"\x01" * 20, b"\x02" * 20, b"\x09" * 20
+FIRST = Holder(b"\xa1" * 20, KEY)
+"""Opened first with this key, so its address is the key's."""
+SECOND = Holder(b"\xa2" * 20, b"\xa2" * 20)
+"""Opened with the same key later: its address is its own id."""
+
+
+def test_an_accounts_own_address_comes_before_what_its_key_can_spend() -> None:
+    shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
+    assert payee_at(shelf, KEY) == FIRST
+    assert payee_at(shelf, SECOND.address) == SECOND
+    assert payee_at(shelf, FIRST.account) == FIRST  # an account's id is as good
+
+
+def test_a_new_keys_address_finds_the_one_account_that_it_spends_from() -> None:
+    shelf = Shelf(holders=[FIRST, SECOND], keys={OTHER_KEY: [SECOND]})
+    assert payee_at(shelf, OTHER_KEY) == SECOND
+    assert payer_of(shelf, OTHER_KEY) == SECOND
+
+
+def test_several_accounts_are_named_instead_of_guessing() -> None:
+    shelf = Shelf(holders=[FIRST, SECOND], keys={OTHER_KEY: [FIRST, SECOND]})
+    for question in (payee_at, payer_of):
+        with pytest.raises(RpcError, match=r"matches 2 accounts.*0x0101.*0xa2A2"):
+            question(shelf, OTHER_KEY)
+
+
+def test_a_key_of_several_accounts_pays_from_the_one_whose_address_it_is() -> None:
+    shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
+    assert payer_of(shelf, KEY) == FIRST
+
+
+def test_an_address_whose_key_has_moved_on_is_not_paid_by_guess() -> None:
+    """Somebody could open an account for another's key, and then give it keys of his own."""
+    shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [SECOND], OTHER_KEY: [FIRST]})
+    with pytest.raises(RpcError, match="matches 2 accounts"):
+        payee_at(shelf, KEY)
+    assert payee_at(shelf, FIRST.account) == FIRST
+    moved = Shelf(holders=[FIRST], keys={OTHER_KEY: [FIRST]})
+    assert payee_at(moved, KEY) == FIRST  # new keys alone change no address
+
+
+def test_nobody_is_paid_at_an_unknown_address() -> None:
+    assert found_at(Shelf(), STRANGER) is None
+    with pytest.raises(RpcError, match="bank to open an account") as refused:
+        payee_at(Shelf(), STRANGER)
+    assert refused.value.code == REVERTED
+    with pytest.raises(RpcError, match="is not the sole signer of any account"):
+        payer_of(Shelf(), STRANGER)

@@ -1,0 +1,165 @@
+"""What schemas cannot say: each fault is one sentence with the element, its value and the rule."""
+
+import re
+
+import pytest
+
+from tallystick.network.iso20022 import bounds, identifier_codes
+from tallystick.network.iso20022.messages import read
+from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation
+from tests.unit.network.iso20022.samples import BODIES, IBAN, UETR, document, one, told, with_header
+
+PAYMENT = "FIToFICstmrCdtTrf/CdtTrfTxInf[1]"
+
+
+@pytest.mark.parametrize("name", BODIES)
+def test_one_message_of_each_kind_is_taken_with_and_without_its_header(name: str) -> None:
+    for text in (document(name), with_header(name)):
+        assert told(text) == []
+    assert one(with_header(name)).content == one(document(name)).content
+
+
+def test_a_payment_is_given_as_settlement_needs_it() -> None:
+    paid = one(with_header()).content
+    assert isinstance(paid, CustomerTransfer)
+    assert (paid.ids.uetr, paid.amount.currency, paid.amount.minor) == (UETR, "EUR", 125_075)
+    assert (paid.instructing.bic, paid.debtor.name) == ("BANKDEFF", "Müller & Söhne")
+    assert paid.debtor_account is not None
+    assert paid.debtor_account.iban == IBAN
+    cover = one(document("pacs.009.001.08")).content
+    assert isinstance(cover, BankTransfer)
+    assert cover.covers is not None
+    assert cover.covers.creditor.town == "Paris"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "sentence"),
+    [
+        (UETR, UETR.upper(), f"{PAYMENT}/PmtId/UETR (line 1): '{UETR.upper()}' is not a UETR"),
+        (f"<UETR>{UETR}</UETR>", "", f"{PAYMENT}/PmtId/UETR (line 1): is missing"),
+        ("BANKDEFF", "BANKQQFF", "'BANKQQFF' is not a BIC: QQ is no country"),
+        (IBAN, "DE88370400440532013000", "'DE88370400440532013000' is not an IBAN: its check digits are wrong (MOD 97)"),
+        (IBAN, IBAN[:-1], "it has 21 characters, and those of DE have 22"),
+        (IBAN, "DE89 3704 0044 0532 0130 00", "which is written without spaces"),
+        ("FR1420041010050500013M02606", "FR14200410100505000X3M02606", "its check digits"),
+        ("FR1420041010050500013M02606", "FR14A0041010050500013M02606", "letters or digits where those of FR have none"),
+        (IBAN, "US89370400440532013000", "US has none"),
+        ('Ccy="EUR">1250.75', 'Ccy="JPY">1250.75', "'1250.75' has more than the 0 decimals of JPY"),
+        ('Ccy="EUR">1250.75', 'Ccy="EUR">1250.755', "more than the 2 decimals of EUR"),
+        ('Ccy="EUR"', 'Ccy="XAU"', "is in XAU, which is no currency"),
+        ('Ccy="EUR"', 'Ccy="DEM"', "is in DEM, which is a currency that has ended"),
+        ('Ccy="EUR"', "", "has no currency"),
+        ("1250.75", "1E3", "'1E3' is not a number"),
+        ("1250.75", "1_000", "'1_000' is not a number"),
+        ("1250.75", "١٢", "is not a number"),
+        ("1250.75", "1250,75", "'1250,75' is not a number"),
+        ("1250.75", "-5", "is negative"),
+        ("1250.75", "0.00", "is nothing: a payment moves money"),
+        ("1250.75", "99999999999999999.9", "above the largest amount"),
+        ("<TwnNm>Paris</TwnNm>", "", f"{PAYMENT}/Cdtr/PstlAdr/TwnNm (line 1): is missing"),
+        ("</Ctry>", "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>", "stands 3 times"),
+        ("<Ctry>FR</Ctry>", "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>", "repeats the town"),
+        ("<NbOfTxs>1<", "<NbOfTxs>2<", "'2' is not the number of payments, which is 1"),
+        ("<NbOfTxs>1</NbOfTxs>", "<NbOfTxs>1</NbOfTxs><CtrlSum>1250.7</CtrlSum>", "is not the sum"),
+        ("<NbOfTxs>1</NbOfTxs>", '<NbOfTxs>1</NbOfTxs><TtlIntrBkSttlmAmt Ccy="EUR">9</TtlIntrBkSttlmAmt>', "is not the sum"),
+        (">I-1<", ">/I-1<", "'/I-1' begins or ends with a slash"),
+        (">I-1<", ">I-ü<", "has 'ü', which ids cannot have"),
+        ("Invoice 2026-117", "Card 4111 1111 1111 1111", "'Card …1111' holds a card number"),
+        ("<ChrgBr>SHAR</ChrgBr>", "", "is missing"),
+        ("<ChrgBr>SHAR</ChrgBr>", "<ChrgBr>SHAR</ChrgBr><Thing/>", "Thing (line 1): is unknown here"),
+    ],
+)  # fmt: skip
+def test_each_fault_names_the_element_the_value_and_the_rule(
+    old: str, new: str, sentence: str
+) -> None:
+    text = document().replace(old, new)
+    assert text != document()
+    assert any(sentence in each for each in told(text)), told(text)
+    assert one(text).content is None
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "sentence"),
+    [
+        ("<MsgDefIdr>pacs.008.001.08", "<MsgDefIdr>pacs.009.001.08", "contradicts the document, which is a pacs.008.001.08"),
+        ("<FIId><FinInstnId><BICFI>BANKDEFF", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstgAgt is BANKDEFF"),
+        ("<FIId><FinInstnId><BICFI>BANKFRPP", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstdAgt is BANKFRPPXXX"),
+    ],
+)  # fmt: skip
+def test_header_and_document_agree(old: str, new: str, sentence: str) -> None:
+    assert sentence in told(with_header().replace(old, new))[0]
+
+
+def test_an_advice_is_not_paid_and_a_cover_payment_names_what_it_covers() -> None:
+    text = with_header("pacs.009.001.08")
+    advice = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.adv.03</BizSvc>")
+    assert "this is an advice, which moves no money" in told(advice)[0]
+    cover = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.cov.03</BizSvc>")
+    assert told(cover) == []
+    bare = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover)
+    assert "the document has no UndrlygCstmrCdtTrf" in told(bare)[0]
+
+
+def test_a_batch_of_orders_has_the_count_and_the_sum_that_it_says() -> None:
+    text = document("pain.001.001.09")
+    found = one(text).content
+    assert isinstance(found, Initiation)
+    assert [order.amount.minor for order in found.batches[0].orders] == [2_050, 2_050]
+    assert "is not the sum" in told(text.replace("<CtrlSum>41<", "<CtrlSum>41.01<"))[0]
+    assert "which is 2" in told(text.replace("<NbOfTxs>2<", "<NbOfTxs>3<"))[0]
+    assert "only transfers are taken" in told(text.replace(">TRF<", ">CHK<"))[0]
+
+
+def test_so_many_faults_are_listed_and_the_others_counted() -> None:
+    [message] = read([document().replace("<ChrgBr>", "<X/>" * 30 + "<ChrgBr>").encode()])
+    assert len(message.faults) == bounds.FAULTS_MAX
+    assert message.faults_more == 10
+
+
+@pytest.mark.parametrize(
+    ("text", "holds"),
+    [
+        ("4111111111111111", True),
+        ("pay 5555-5555-5555-4444 please", True),
+        ("3782 822463 10005", True),
+        ("6011111111111117", True),
+        ("4111111111111112", False),  # Luhn
+        ("Invoice 2026122400000016", False),  # no card begins so
+        ("DE89370400440532013000", False),
+        ("41111111111111110000000000", False),
+    ],
+)
+def test_card_numbers_are_found_and_others_are_left_alone(text: str, holds: bool) -> None:
+    assert identifier_codes.holds_card_number(text) is holds
+
+
+@pytest.mark.parametrize(
+    "iban",
+    [
+        "GB29NWBK60161331926819", "NL91ABNA0417164300", "CH9300762011623852957", "NO9386011117947", "MT84MALT011000012345MTLCAST001S",
+        "BR1800360305000010009795493C1", "SA0380000000608010167519", "PL61109010140000071219812874", "SE4550000000058398257466",
+        "ES9121000418450200051332", "IT60X0542811101000000123456", "BE68539007547034", "AT611904300234573201", "LU280019400644750000",
+    ],
+)  # fmt: skip
+def test_the_examples_of_the_iban_registry_are_ibans(iban: str) -> None:
+    assert identifier_codes.iban_fault(iban) is None
+    assert identifier_codes.iban_fault(iban[:-1] + ("1" if iban[-1] != "1" else "2")) is not None
+
+
+@pytest.mark.control("PCI 3.4.1", "messages about a refused card number show its last four digits")
+def test_a_card_number_is_shown_in_no_fault_whatever_the_rule() -> None:
+    number = "4111 1111 1111 1111"
+    extra = f"<SplmtryData><Envlp><Note xmlns='urn:x'>{number}</Note></Envlp></SplmtryData></FIToFICstmrCdtTrf>"
+    for text in (
+        document().replace("Invoice 2026-117", f"{number} {'long ' * 40}"),
+        document().replace("SHAR", number),
+        document().replace("</FIToFICstmrCdtTrf>", extra),
+    ):
+        [fault] = told(text)
+        assert "…1111" in fault
+        assert "4111" not in fault
+
+
+def test_an_lei_has_its_check_digits() -> None:
+    assert identifier_codes.lei_fault("529900T8BM49AURSDO55") is None
+    assert identifier_codes.lei_fault("529900T8BM49AURSDO56") is not None

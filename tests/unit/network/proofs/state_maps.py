@@ -1,0 +1,11 @@
+"""The state map twice: as it was compiled, and as it is where nothing was."""
+
+import pytest
+
+from tallystick.network.proofs import state_map
+from tests.unit.network.wire.twins import in_python
+
+BOTH = [
+    pytest.param(state_map, id="compiled" if state_map.COMPILED else "not-compiled"),
+    pytest.param(in_python(state_map, "tallystick.network.proofs._state_map"), id="python"),
+]

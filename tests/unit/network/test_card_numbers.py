@@ -1,0 +1,101 @@
+"""Numbers of payment cards are found however they are written, and ordinary references are left alone."""
+
+import random
+import uuid
+
+import pytest
+
+from tallystick.network.card_numbers import (
+    card_numbers_among,
+    holds_card_number,
+    refuse_card_numbers,
+    without_card_numbers,
+)
+from tallystick.network.wire.errors import Refused
+
+CARDS = (
+    "4111111111111111", "4111 1111 1111 1111", "5555-5555-5555-4444", "2223003122003222", "3782 822463 10005", "3056 930902 5904",
+    "6011111111111117", "3530111333300000", "6205500000000000004", "6759649826438453", "2200000000000004",
+)  # fmt: skip
+"""What payment providers publish for tests, of each issuer."""
+
+SURROUNDED = (
+    "{}", "card {} please", "card:{}.", "{}, 12/28", "2026 {} 123", "<b>{}</b>", "DE89 3704 0044 0532 0130 00 {}",
+)  # fmt: skip
+
+
+@pytest.mark.control("PCI 3.2.1", "card numbers of every issuer are found in any text")
+@pytest.mark.parametrize("card", CARDS)
+def test_a_card_number_is_found_wherever_it_stands(card: str) -> None:
+    for words in SURROUNDED:
+        text = words.format(card)
+        assert holds_card_number(text), text
+        assert without_card_numbers(text) == words.format("…" + card[-4:])
+
+
+def test_a_card_number_is_found_in_other_scripts_and_with_marks_that_nobody_sees() -> None:
+    digits = "4111111111111111"
+    for zero in "０", "۰", "٠", "०":
+        assert holds_card_number("".join(chr(ord(zero) + int(digit)) for digit in digits))
+    assert holds_card_number("4111\u00a01111\u00a01111\u00a01111")
+    assert holds_card_number("4111\u20111111\u20111111\u20111111")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "4111111111111112",  # its Luhn digit is wrong
+        "Invoice 2026122400000016",  # no card begins so
+        "INV4111111111111111",
+        "41111111111111110000000000",
+        "4006381333931",  # a GTIN
+        "404-1234567-1234567",
+        "21 00000 00003 13947 14300 09017",
+    ],
+)
+def test_other_numbers_are_left_alone(text: str) -> None:
+    assert not holds_card_number(text)
+    assert without_card_numbers(text) == text
+
+
+def test_generated_ids_hashes_and_accounts_are_never_taken_for_cards() -> None:
+    """Each has thousands of chances to look like one: digits of UETRs and hashes meet, and every tenth Luhn digit is right."""
+    rng = random.Random(31)
+    for _ in range(3_000):
+        uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
+        number = f"{rng.randrange(10**18):018}"
+        check = 98 - int(f"{number}131400") % 97
+        iban = f"DE{check:02}{number}"
+        grouped = " ".join(iban[place : place + 4] for place in range(0, 22, 4))
+        for text in (
+            uetr,
+            rng.randbytes(32).hex(),
+            iban,
+            grouped,
+            f"{grouped} 2026",
+            f"RE{number[:16]}",
+        ):
+            assert not holds_card_number(text), text
+
+
+def test_a_series_of_long_invoice_numbers_is_no_list_of_cards() -> None:
+    series = [str(4_000_123_412_340_000 + number) for number in range(40)]
+    assert sum(map(holds_card_number, series)) == 4
+    assert card_numbers_among(series) == []
+    assert card_numbers_among(["Rent", *CARDS[:2], "0117"]) == [1, 2]
+    assert card_numbers_among([]) == []
+
+
+def test_a_refusal_shows_the_last_four_digits_and_the_way_out() -> None:
+    refuse_card_numbers(["Rent for May", "INV4111111111111111"], "a note")
+    with pytest.raises(Refused) as refused:
+        refuse_card_numbers(["Rent for May", "my card is 4111 1111 1111 1111"], "a note")
+    assert refused.value.detail.startswith("a note must not contain a payment card number (…1111)")
+    assert "4111" not in refused.value.detail
+
+
+def test_a_french_siret_is_not_a_diners_club_card() -> None:
+    for text in ("38012345500012", "30212345000017", "SIRET : 36012345900016"):
+        assert not holds_card_number(text)
+    for card in ("38520000023237", "30569309025904", "36012345900016"):
+        assert holds_card_number(card)

@@ -1,0 +1,211 @@
+"""One verdict per signature: what is refused, and that a hostile key never gets as far as a check."""
+
+import pytest
+from coincurve import PrivateKey
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tallystick.network.wire import bounds, keys
+from tallystick.network.wire.keys import (
+    SECP256K1_ORDER,
+    check_spend_key,
+    check_vote_key,
+    is_low_s,
+    verify_spend,
+    verify_vote,
+)
+from tests.unit.network.wire.examples import sign_spend, spend_key, vote_key
+
+DIGEST = bytes(range(32))
+WITNESS = sign_spend(spend_key(7), DIGEST)
+R, S = WITNESS.signature[:32], WITNESS.signature[32:]
+
+
+def number(value: int) -> bytes:
+    return value.to_bytes(32, "big")
+
+
+def test_a_genuine_signature_is_genuine() -> None:
+    assert is_low_s(WITNESS.signature)
+    assert verify_spend(WITNESS.key, DIGEST, WITNESS.signature)
+
+
+def test_the_high_s_twin_of_a_genuine_signature_is_refused() -> None:
+    twin = R + number(SECP256K1_ORDER - int.from_bytes(S, "big"))
+    assert not is_low_s(twin)
+    assert not verify_spend(WITNESS.key, DIGEST, twin)
+
+
+def test_s_of_half_the_order_is_low_and_the_next_is_high() -> None:
+    half = SECP256K1_ORDER // 2
+    assert is_low_s(R + number(half))
+    assert not is_low_s(R + number(half + 1))
+    assert not is_low_s(R + number(half)[:-1])
+
+
+@pytest.mark.parametrize("bad", [0, SECP256K1_ORDER, SECP256K1_ORDER + 1, 2**256 - 1])
+def test_r_or_s_out_of_range_is_refused(bad: int) -> None:
+    assert not verify_spend(WITNESS.key, DIGEST, number(bad) + S)
+    assert not verify_spend(WITNESS.key, DIGEST, R + number(bad))
+    assert not verify_spend(WITNESS.key, DIGEST, number(bad) + number(bad))
+
+
+def test_r_that_differs_by_the_order_is_refused_though_it_is_equal_modulo_n() -> None:
+    """r + n fits in 256 bits only for tiny r; the library must not reduce it silently."""
+    assert not verify_spend(WITNESS.key, DIGEST, number(SECP256K1_ORDER + 1) + S)
+
+
+@pytest.mark.parametrize("size", [0, 1, 32, 63, 65, 71, 128])
+def test_only_64_bytes_are_a_signature(size: int) -> None:
+    padded = (WITNESS.signature + bytes(64))[:size]
+    assert not verify_spend(WITNESS.key, DIGEST, padded)
+
+
+@pytest.mark.parametrize("size", [0, 31, 33])
+def test_only_32_bytes_are_a_digest(size: int) -> None:
+    assert not verify_spend(WITNESS.key, (DIGEST + b"\x00")[:size], WITNESS.signature)
+
+
+def test_other_spellings_of_the_same_key_are_refused() -> None:
+    public = PrivateKey(b"\x07" * 32).public_key
+    uncompressed = public.format(compressed=False)
+    hybrid = bytes([6 + uncompressed[-1] % 2]) + uncompressed[1:]
+    for key in (uncompressed, hybrid, public.format()[1:], public.format() + b"\x00", b""):
+        assert not check_spend_key(key)
+        assert not verify_spend(key, DIGEST, WITNESS.signature)
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        b"\x02" + number(5),  # x³ + 7 is not a square
+        b"\x02" + number(2**256 - 2**32 - 977),  # x = p
+        b"\x02" + b"\xff" * 32,
+        b"\x04" + WITNESS.key[1:],
+        b"\x00" + WITNESS.key[1:],
+        bytes(33),
+    ],
+)
+def test_what_is_not_a_point_is_not_a_key(key: bytes) -> None:
+    assert not check_spend_key(key)
+    assert not verify_spend(key, DIGEST, WITNESS.signature)
+
+
+def test_the_mirrored_point_is_another_key() -> None:
+    mirrored = bytes([5 - WITNESS.key[0]]) + WITNESS.key[1:]
+    assert check_spend_key(mirrored)
+    assert not verify_spend(mirrored, DIGEST, WITNESS.signature)
+
+
+def test_parsed_keys_are_remembered_up_to_their_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bounds, "PARSED_KEYS_MAX", 4)
+    monkeypatch.setattr(keys, "_points", {})
+    witnesses = [sign_spend(spend_key(number), DIGEST) for number in range(1, 8)]
+    for at, witness in enumerate(witnesses, start=1):
+        assert verify_spend(witness.key, DIGEST, witness.signature)
+        assert len(keys._points) == min(at, 4)
+    assert list(keys._points) == [each.key for each in witnesses[-4:]], "the oldest are forgotten"
+    assert verify_spend(witnesses[0].key, DIGEST, witnesses[0].signature)
+
+
+@given(st.binary(max_size=40), st.binary(max_size=40), st.binary(max_size=70))
+def test_no_bytes_raise(key: bytes, digest: bytes, signature: bytes) -> None:
+    assert not verify_spend(key, digest, signature)
+    assert not verify_vote(key, digest, signature)
+
+
+@given(st.integers(0, 64 * 8 - 1))
+def test_a_flipped_bit_spoils_a_spend_and_a_vote(bit: int) -> None:
+    flip = (1 << bit).to_bytes(64, "little")
+    spoiled = bytes(a ^ b for a, b in zip(WITNESS.signature, flip, strict=True))
+    assert not verify_spend(WITNESS.key, DIGEST, spoiled)
+    key = vote_key(3)
+    signature = key.sign(DIGEST)
+    public = key.public_key().public_bytes_raw()
+    assert verify_vote(public, DIGEST, signature)
+    spoiled = bytes(a ^ b for a, b in zip(signature, flip, strict=True))
+    assert not verify_vote(public, DIGEST, spoiled)
+
+
+ED25519_ORDER = 2**252 + 27742317777372353535851937790883648493
+
+
+def test_a_vote_with_s_grown_by_the_order_is_refused() -> None:
+    key = vote_key(3)
+    signature = key.sign(DIGEST)
+    grown = int.from_bytes(signature[32:], "little") + ED25519_ORDER
+    malleated = signature[:32] + grown.to_bytes(32, "little")
+    assert not verify_vote(key.public_key().public_bytes_raw(), DIGEST, malleated)
+
+
+def test_one_small_order_key_would_verify_every_message_so_it_is_no_key() -> None:
+    identity = b"\x01" + bytes(31)
+    for_everything = identity + bytes(32)  # R = identity, s = 0
+    assert not check_vote_key(identity)
+    assert not verify_vote(identity, b"any message", for_everything)
+
+
+SMALL_ORDER_Y = (
+    "0000000000000000000000000000000000000000000000000000000000000000",
+    "0100000000000000000000000000000000000000000000000000000000000000",
+    "ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+    "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
+    "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
+)
+"""As published in many places; the product derives them from the curve instead."""
+
+
+@pytest.mark.parametrize("y", SMALL_ORDER_Y)
+@pytest.mark.parametrize("sign", [0, 0x80])
+def test_every_key_of_small_order_is_refused_with_either_sign(y: str, sign: int) -> None:
+    key = bytes.fromhex(y)
+    assert not check_vote_key(key[:31] + bytes([key[31] | sign]))
+
+
+PLAIN_KEY = "7767a3242dc9b58bbc68488c1265cc6cc5f26c6f3c88a5d55e901b0734dca572"
+TORSION_KEY = "b15bf26424d1b69dd33b7a9e57db5de4a2aadea4a2a051efd9bfd6af74165d2b"
+BORDER_CASES = [
+    (PLAIN_KEY, "7db0dc9222f3c183457ddde4c708de8e5ea6bf3d5c4404cca14b32729a05c32a83abf232e2ff425687994cbdedf91e41253ad0283ec2d7e0e370332ad4d32409", True),
+    (PLAIN_KEY, "8ea6b58beb2ecc0801fbd6c82c6dafee292cd29e8b6698bbb94c566b594d8ba95fd4b44970e8a2e26092ec7e5f672c53758b77c443a37cbc0ee2d76aa8ed7005", False),
+    (PLAIN_KEY, "0100000000000000000000000000000000000000000000000000000000000000eb3ae651a6ecfe70d7f664fef363f1b3ee5bf630f86f96dd3ffa985446c53f09", True),
+    (TORSION_KEY, "b29b126a2a5a7c42d716e0163335915f58566cf48e93d634b6fba4d0b5f670929ac8cabf52ea7ffe37d8bc68ad49d71f6e0cf08c12696e3fa66631aebc4af603", False),
+    (TORSION_KEY, "bdbd04ae3e17c7ed7db88ded0faa0c0bb5224c4fc8600a2ccf2b684a10a63a5099337ef61d577b359360711fc28e6872b0301c0e957c8949e1b6eb54e152d40e", True),
+]  # fmt: skip
+"""Key, signature over "hello", and the rule's verdict, where libraries differ: an honest one; R with a part of order 8, which only
+a verifier with a cofactor takes; R = identity, which libsodium refuses; a key with a part of order 8, whose signatures hold without
+the cofactor for one message in eight. Made from the curve's equations."""
+
+
+@pytest.mark.parametrize(("key", "signature", "genuine"), BORDER_CASES)
+def test_where_libraries_differ_the_rule_decides(key: str, signature: str, genuine: bool) -> None:
+    assert verify_vote(bytes.fromhex(key), b"hello", bytes.fromhex(signature)) is genuine
+
+
+def test_honest_keys_are_keys() -> None:
+    assert all(
+        check_vote_key(vote_key(number).public_key().public_bytes_raw()) for number in range(1, 100)
+    )
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        (2**255 - 19).to_bytes(32, "little"),  # y = p, another spelling of 0
+        (2**255 - 18).to_bytes(32, "little"),  # y = p + 1, another spelling of 1
+        b"\xff" * 32,
+        (2).to_bytes(32, "little"),  # not on the curve
+        bytes(31),
+        bytes(33),
+        b"",
+    ],
+)
+def test_what_is_no_canonical_point_is_no_vote_key(key: bytes) -> None:
+    assert not check_vote_key(key)
+    assert not verify_vote(key, DIGEST, bytes(64))
+
+
+@pytest.mark.parametrize("size", [0, 63, 65])
+def test_only_64_bytes_are_a_vote_signature(size: int) -> None:
+    key = vote_key(3)
+    signature = (key.sign(DIGEST) + b"\x00")[:size]
+    assert not verify_vote(key.public_key().public_bytes_raw(), DIGEST, signature)

@@ -1,0 +1,118 @@
+"""The compiled functions and their Python twins make the same bytes of all rows, and refuse the same ones (PEP 399)."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tallystick.node.storage import row_crypto
+from tests.unit.network.wire.twins import in_python
+
+compiled = pytest.mark.skipif(
+    not row_crypto.COMPILED, reason="there was no C compiler when this was installed"
+)
+
+PURE = in_python(row_crypto, "tallystick.node.storage._rows")
+
+KEY, SALT = bytes(range(32)), bytes(range(8))
+NAMES = st.binary(min_size=1, max_size=row_crypto.NAME_BYTES_MAX)
+HEIGHTS = st.builds(bytes.__add__, st.sampled_from([b"B", b"L", b"t"]), st.binary(min_size=8, max_size=8))  # fmt: skip
+
+
+@compiled
+@given(st.lists(st.one_of(NAMES, HEIGHTS), max_size=20), st.binary(min_size=1, max_size=64))
+def test_opaque_names(names: list[bytes], key: bytes) -> None:
+    assert row_crypto.opaque_names(names, key, b"BL") == PURE.opaque_names(names, key, b"BL")
+    assert row_crypto.opaque_names(iter(names), key, b"") == PURE.opaque_names(names, key, b"")
+
+
+@compiled
+def test_a_name_of_every_length_in_every_place() -> None:
+    names = [b"t" * size for size in range(1, row_crypto.NAME_BYTES_MAX + 1)]
+    for start in range(5):
+        wanted = PURE.opaque_names(names[start:], KEY, b"B")
+        assert row_crypto.opaque_names(names[start:], KEY, b"B") == wanted
+
+
+@compiled
+@given(
+    st.lists(
+        st.tuples(
+            st.one_of(st.binary(max_size=20), st.sampled_from([b"", b"t", b"t\0", b"twins"])),
+            st.binary(max_size=row_crypto.NAME_BYTES_MAX),
+            st.one_of(st.none(), st.binary(max_size=400)),
+        ),
+        max_size=20,
+    ),
+    st.integers(0, 2**32 - 1),
+    st.integers(0, 2**32 - 20),
+)
+def test_sealed_rows_byte_by_byte(
+    pairs: list[tuple[bytes, bytes, bytes | None]], number: int, counter: int
+) -> None:
+    """Of rows with the same opaque name the last one stays."""
+    hidden, names, values = ([pair[part] for pair in pairs] for part in range(3))
+    facts = (hidden, names, values, KEY, number, counter, SALT)
+    batch = row_crypto.sealed_rows(*facts)  # type: ignore[arg-type]  # mypy sees one type for all three lists
+    assert list(batch.items()) == list(PURE.sealed_rows(*facts).items())
+
+
+@compiled
+def test_a_large_row() -> None:
+    facts = ([b"B"], [b"B"], [bytes(range(256)) * 2_000], KEY, 1, 2, SALT)
+    assert row_crypto.sealed_rows(*facts) == PURE.sealed_rows(*facts)
+
+
+@compiled
+@given(st.sets(NAMES), st.sets(NAMES), st.integers(0, 12))
+def test_bits_of_a_filter(marked: set[bytes], asked: set[bytes], power: int) -> None:
+    """Small filters, too, where names meet."""
+    bits, twin = bytearray(1 << power), bytearray(1 << power)
+    row_crypto.mark(marked, bits)
+    PURE.mark(marked, twin)
+    assert bits == twin
+    assert row_crypto.unmarked(asked, bits) == PURE.unmarked(asked, bits)
+    assert not row_crypto.unmarked(marked, bits)
+
+
+@pytest.mark.parametrize("module", [pytest.param(row_crypto, marks=compiled), PURE])
+def test_what_neither_of_them_takes(module: object) -> None:
+    each = vars(module)
+    opaque_names, sealed_rows = each["opaque_names"], each["sealed_rows"]
+    for name in (b"", bytes(row_crypto.NAME_BYTES_MAX + 1)):
+        with pytest.raises(ValueError, match="a name is 1 to 128 bytes"):
+            opaque_names([b"t", name], KEY, b"B")
+    with pytest.raises(ValueError):
+        opaque_names([b"t"], bytes(65), b"B")
+    with pytest.raises(ValueError):
+        sealed_rows([b"t"], [b"t", b"u"], [b"", b""], KEY, 1, 1, SALT)
+    last = 2**32 - 1
+    assert len(sealed_rows([b"t"], [b"t"], [b""], KEY, last, last, SALT)) == 1
+    with pytest.raises(OverflowError):  # the counter never begins anew
+        sealed_rows([b"t", b"u"], [b"t", b"u"], [b"", b""], KEY, 1, last, SALT)
+    with pytest.raises(OverflowError):
+        sealed_rows([b"t"], [b"t"], [b""], KEY, 2**32, 1, SALT)
+
+
+@compiled
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda: row_crypto.opaque_names(7, KEY, b""),  # type: ignore[arg-type]
+        lambda: row_crypto.opaque_names([b"t", "text"], KEY, b""),  # type: ignore[list-item]
+        lambda: row_crypto.opaque_names([b"t"], b"", b""),
+        lambda: row_crypto.sealed_rows(7, [], [], KEY, 1, 1, SALT),  # type: ignore[arg-type]
+        lambda: row_crypto.sealed_rows([b"t"], [b"t"], ["text"], KEY, 1, 1, SALT),  # type: ignore[list-item]
+        lambda: row_crypto.sealed_rows([b"t"], ["text"], [b""], KEY, 1, 1, SALT),  # type: ignore[list-item]
+        lambda: row_crypto.sealed_rows([b"t"], [bytes(129)], [b""], KEY, 1, 1, SALT),
+        lambda: row_crypto.sealed_rows([b"t"], [b"t"], [b""], KEY[1:], 1, 1, SALT),
+        lambda: row_crypto.sealed_rows([b"t"], [b"t"], [b""], KEY, 1, 1, SALT[1:]),
+        lambda: row_crypto.unmarked([b"t"], bytearray()),
+        lambda: row_crypto.unmarked([b"t"], bytearray(3)),
+        lambda: row_crypto.unmarked([7], bytearray(4)),  # type: ignore[list-item]
+        lambda: row_crypto.mark([b"t"], bytes(4)),  # type: ignore[arg-type]
+        lambda: row_crypto.mark(7, bytearray(4)),  # type: ignore[arg-type]
+    ],
+)
+def test_wrong_types_and_sizes_are_errors_and_no_crash(call: object) -> None:
+    with pytest.raises((TypeError, ValueError)):
+        call()  # type: ignore[operator]

@@ -1,0 +1,54 @@
+"""A process's own memory moves into large pages, and stays what it was."""
+
+import platform
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tallystick.server.process.huge_pages import allocated
+
+MAPS = """\
+55d0c0a00000-55d0c0a21000 r--p 00000000 fe:00 131 /usr/bin/python3.11
+55d0c1b00000-55d0c1f00000 rw-p 00000000 00:00 0 [heap]
+7f1a00000000-7f1a00400000 rw-p 00000000 00:00 0
+7f1a00400000-7f1a00600000 ---p 00000000 00:00 0
+7f1a10000000-7f1a10200000 rw-p 00002000 fe:00 977 /srv/a folder/ledger/000005.ldb
+7f1a20000000-7f1a20100000 rw-s 00000000 00:01 12 /dev/zero (deleted)
+7ffd3f000000-7ffd3f021000 rw-p 00000000 00:00 0 [stack]
+"""
+ALLOWED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+LINUX = tuple(int(part) for part in platform.release().split(".")[:2])
+
+MOVES = """
+from pathlib import Path
+from random import Random
+from tallystick.server.process.huge_pages import use_large_pages
+
+def large():
+    rollup = Path("/proc/self/smaps_rollup").read_text()
+    return int(rollup.partition("AnonHugePages:")[2].split()[0])
+
+held = [Random(seed).randbytes(64 * 1024) for seed in range(256)]
+got = use_large_pages()
+assert held == [Random(seed).randbytes(64 * 1024) for seed in range(256)]
+print(got, large())
+"""
+
+
+def test_only_what_is_allocated_counts() -> None:
+    assert list(allocated(MAPS)) == [
+        (0x55D0C1B00000, 0x55D0C1F00000),
+        (0x7F1A00000000, 0x7F1A00400000),
+    ]
+
+
+@pytest.mark.skipif(
+    LINUX < (6, 1) or not ALLOWED.exists() or "[never]" in ALLOWED.read_text("utf-8"),
+    reason="this system gives no large pages when it is asked",
+)
+def test_memory_moves_and_keeps_its_contents() -> None:
+    done = subprocess.run([sys.executable, "-c", MOVES], capture_output=True, text=True, check=True)
+    got, large_kb = map(int, done.stdout.split())
+    assert large_kb >= got * 2048 > 0

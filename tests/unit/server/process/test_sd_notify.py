@@ -1,0 +1,30 @@
+"""The service manager hears when a node is ready, if it asked."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from tallystick.server.process.sd_notify import tell
+
+
+def test_a_manager_that_listens_hears_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        tell("READY=1", "STATUS=on")
+        assert manager.recv(100) == b"READY=1\nSTATUS=on"
+
+
+def test_a_socket_without_a_file_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("")  # the kernel chooses a name
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + manager.getsockname()[1:].decode())
+        tell("STOPPING=1")
+        assert manager.recv(100) == b"STOPPING=1"
+
+
+@pytest.mark.parametrize("address", ["", "nonsense", "/there/is/none"])
+def test_without_a_manager_nothing_happens(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", address)
+    tell("READY=1")

@@ -1,0 +1,52 @@
+"""The books' description is made from the table and models that serve, so it cannot say something else."""
+
+import re
+from typing import Any
+
+from tallystick.network.wire.transactions.codec import KIND_NAMES, KIND_OF
+from tallystick.server.http.openapi import openapi_document
+from tallystick.services.books.api.app import HANDLERS
+from tallystick.services.books.api.routes import ABOUT, ROUTES
+
+DOCUMENT = openapi_document(ROUTES, "1", ABOUT)
+
+
+def operation(name: str) -> dict[str, Any]:
+    route = next(route for route in ROUTES if route.name == name)
+    found: dict[str, Any] = DOCUMENT["paths"][route.path][route.method.lower()]
+    return found
+
+
+def test_every_route_has_a_handler_and_a_description() -> None:
+    assert {route.name for route in ROUTES} == set(HANDLERS)
+    described = {(m.upper(), p) for p, item in DOCUMENT["paths"].items() for m in item}
+    assert described == {(route.method, route.path) for route in ROUTES}
+
+
+def test_patterns_allow_what_the_examples_of_this_page_say() -> None:
+    patterns = {
+        each["name"]: each["schema"]["pattern"] for each in operation("history")["parameters"]
+    }
+    for name, example in {
+        "before": "48210-17",
+        "after": "48210-17",
+        "since": "2026-12-23T08:00:00+01:00",
+        "until": "1767600000000",
+        "other": "ab" * 20,
+        "min_height": "48210",
+        "Tallystick-Min-Height": "48210",
+    }.items():
+        assert re.search(patterns[name], example), name
+
+
+def test_amounts_are_strings() -> None:
+    line = DOCUMENT["components"]["schemas"]["Line"]["properties"]
+    assert {line[name]["type"] for name in ("moved_minor", "balance_minor", "amount_minor")} == {
+        "string"
+    }
+
+
+def test_a_payment_has_every_kind_that_the_ledger_knows() -> None:
+    kinds = DOCUMENT["components"]["schemas"]["Payment"]["properties"]["kind"]["enum"]
+    assert kinds == [*(name.lower() for name in KIND_NAMES.values()), "unknown"]
+    assert KIND_NAMES.keys() == KIND_OF.keys()

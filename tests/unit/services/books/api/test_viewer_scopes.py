@@ -1,0 +1,26 @@
+"""What a token's scopes let somebody see of the books."""
+
+import pytest
+
+from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.visibility import Viewer
+
+APP = AccountId(b"\xab" * 20)
+
+
+@pytest.mark.parametrize(
+    ("scopes", "seen"),
+    [
+        ({Scope.READ_ALL}, Viewer("t", everything=True)),
+        ({Scope.READ_OWN, Scope.SUBMIT}, Viewer("t", participant=2)),
+        ({Scope.READ_ACCOUNTS}, Viewer("t", accounts=frozenset({APP}))),
+        ({Scope.READ_ACCOUNTS, Scope.READ_OWN, Scope.READ_ALL}, Viewer("t", accounts=frozenset({APP}))),
+        ({Scope.SUBMIT, Scope.OPERATE}, Viewer("t")),
+        (set(), Viewer("t")),
+    ],
+)  # fmt: skip
+def test_scopes_become_sight_and_the_narrowest_counts(scopes: set[Scope], seen: Viewer) -> None:
+    principal = Principal("t", frozenset(scopes), ParticipantId(2), frozenset({APP}))
+    assert viewer_of(principal) == seen

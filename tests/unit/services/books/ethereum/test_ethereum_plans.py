@@ -1,0 +1,44 @@
+"""No question of Ethereum's clients reads a large table from end to end, in either database."""
+
+import pytest
+
+from tallystick.network.ethereum.ledger_port import Wanted
+from tallystick.services.books.database import Database
+from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.ethereum.ledger_reads import LedgerReads
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.visibility import Viewer
+from tests.books.ledgers import ALDER, filled_books
+from tests.unit.services.books.queries.test_plans import STORY, whole_reads
+
+BLOCK = STORY.town.blocks[-3]
+ALICE = STORY.alice.account
+QUESTIONS = {
+    "block by link": ("block", BLOCK.link),
+    "block by height": ("block", 7),
+    "payments of a block": ("payments_in", 7),
+    "payment": ("payment", bytes(32)),
+    "logs of blocks": ("transfers", Wanted(2, 9)),
+    "logs of a payee": ("transfers", Wanted(2, 9, payees=frozenset({ALICE}))),
+    "logs of a payer": ("transfers", Wanted(2, 9, frozenset({"USD"}), frozenset({ALICE}))),
+    "reach": ("reach", 1, 9),
+    "an address": ("holder_at", ALICE),
+    "a key": ("spent_by", ALICE),
+    "supply": ("supply_minor", "USD", 9),
+}
+
+
+@pytest.mark.parametrize("viewer", ["everybody's", "a bank's", "a customer's"])
+async def test_no_large_table_is_read_from_end_to_end(database: Database, viewer: str) -> None:
+    books = await filled_books(database, STORY.town)
+    who = {
+        "everybody's": Viewer("supervisor", everything=True),
+        "a bank's": Viewer("a bank", participant=ALDER),
+        "a customer's": Viewer("a customer", accounts=frozenset({ALICE})),
+    }[viewer]
+
+    def asked(look: Look, name: str, *arguments: object) -> None:
+        getattr(LedgerReads(look, who, Digests()), name)(*arguments)
+
+    for name, question in QUESTIONS.items():
+        assert await books.ask(whole_reads, asked, question) == [], name

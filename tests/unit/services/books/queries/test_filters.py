@@ -1,0 +1,50 @@
+"""What may be asked for, at its bounds and over them."""
+
+from typing import Any
+
+import pytest
+
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries import LIMIT_MAX, Wanted
+from tallystick.services.books.view_models import AsOf, Page
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"limit": 1},
+        {"limit": LIMIT_MAX},
+        {"amount_min": 0, "amount_max": AMOUNT_MINOR_MAX},
+        {"other": b"\x01" * 20},
+        {"other": 0},
+    ],
+)
+def test_what_lies_within_the_bounds_is_taken(given: dict[str, Any]) -> None:
+    assert Wanted(**given).newest_first
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"limit": 0},
+        {"limit": LIMIT_MAX + 1},
+        {"amount_min": -1},
+        {"amount_max": AMOUNT_MINOR_MAX + 1},
+        {"other": b"\x01" * 19},
+    ],
+)
+def test_what_lies_beyond_is_refused_with_a_sentence(given: dict[str, Any]) -> None:
+    with pytest.raises(Refused) as refused:
+        Wanted(**given)
+    assert refused.value.reason is RejectReason.BAD_REQUEST
+    assert refused.value.detail.endswith(".")
+
+
+def test_the_next_question_goes_on_in_the_same_direction() -> None:
+    page: Page[Any] = Page((), AsOf(9, 0), Place(5, 1))
+    assert Wanted().next(page) == Wanted(before=Place(5, 1))
+    assert Wanted(newest_first=False).next(page) == Wanted(newest_first=False, after=Place(5, 1))
+    assert Wanted().next(Page((), AsOf(9, 0), None)) is None

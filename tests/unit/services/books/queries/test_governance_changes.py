@@ -1,0 +1,135 @@
+"""Every change of a limit, a tier, an asset or a role is told with what it was before, who signed it and since when; and any past day shows what
+was true then."""
+
+import pytest
+
+from tallystick.network.proofs.governance_records import latest, replaced
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
+from tallystick.services.books.queries import (
+    WantedChanges,
+    accounts_of,
+    as_of,
+    asset_codes,
+    decisions,
+    limits_now,
+    near_limits,
+    roles_now,
+    usage,
+)
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.view_models import Decided
+from tallystick.services.books.visibility import Viewer
+from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town
+from tests.unit.services.books.queries.conftest import Ask
+
+SUPERVISOR = Viewer("supervisor", everything=True)
+DAY_MS = 86_400_000
+PEOPLE: dict[str, Holder] = {}
+NOONS: list[int] = []
+"""When each of the town's days was over."""
+
+
+def town() -> Town:
+    """Three days: on the first Alice comes near her limit, on the second it is lowered, on the third lowered again, and she gets another
+    tier, there are pounds, and compliance goes to Birch."""
+    lived = Town()
+    alice, bob = lived.open(ALDER), lived.open(BIRCH)
+    PEOPLE.update(alice=alice, bob=bob)
+    lived.raise_level()
+    lived.seal(lived.issues(alice, 100_000_00))
+    for _ in range(4):
+        lived.seal(lived.pays(alice, bob, CAP_MINOR))
+    _next_day(lived)
+    for minor in (4_000_00, 3_000_00):
+        before = latest(lived.limits())[1, "USD", 2]
+        lived.seal(lived.changes(limits=(NewLimit(1, "USD", 2, minor, 0, replaced(before)),)))
+        _next_day(lived)
+    pounds = tuple(NewLimit(rule, "GBP", 3, 50_00, 0, ZERO) for rule in (1, 4))
+    wish = lived.changes(
+        assets=(NewAsset("GBP", CENTRAL, 10**9),),
+        limits=pounds,
+        tiers=(NewTier(alice.account, 3, ZERO),),
+        roles=(NewRole("compliance", lived.root(BIRCH).account, 0, ZERO),),
+    )
+    assert [each.status for each in lived.seal(wish)] == [1]
+    return lived
+
+
+def _next_day(lived: Town) -> None:
+    lived.now_ms += DAY_MS
+    lived.seal()
+    NOONS.append(lived.now_ms)
+
+
+def then(look: Look, day: int, work, *arguments):  # type: ignore[no-untyped-def]
+    """What `work` answers about the end of a day."""
+    return work(as_of(look, NOONS[day]), *arguments)
+
+
+def test_of_two_changes_of_a_limit_both_are_told_with_what_was_before(ask: Ask) -> None:
+    page = ask(decisions, SUPERVISOR, WantedChanges(asset="USD"))
+    told = [(each.before, each.after) for change in page.lines for each in change.decisions]
+    assert told == [(4_000_00, 3_000_00), (CAP_MINOR, 4_000_00)]
+    newest = page.lines[0]
+    assert (newest.account.bank, len(newest.keys)) == ("Central Bank", 1)
+    assert newest.decisions[0].since_height == newest.place.height + 1
+
+
+def test_one_signature_may_change_an_asset_limits_a_tier_and_a_role(ask: Ask) -> None:
+    whole = ask(decisions, SUPERVISOR, WantedChanges(limit=1))
+    assert whole.next == whole.lines[0].place
+    (change,) = whole.lines
+    kinds = [each.kind for each in change.decisions]
+    assert kinds == [Decided.LIMIT, Decided.LIMIT, Decided.TIER, Decided.ASSET, Decided.ROLE]
+    _, _, tier, asset, role = change.decisions
+    assert (tier.before, tier.after) == (2, 3)
+    assert asset.asset is not None
+    assert (asset.asset.code, asset.after) == ("GBP", 10**9)
+    assert role.role == "compliance"
+    assert [each and each.participant for each in (role.holder_before, role.holder)] == [CENTRAL, BIRCH]  # fmt: skip
+    rest = ask(decisions, SUPERVISOR, WantedChanges(before=whole.next))
+    assert len(rest.lines) == 2
+
+
+def test_the_tier_of_a_customer_is_told_to_his_bank_and_to_no_other(ask: Ask) -> None:
+    alice = PEOPLE["alice"].account
+    alder, birch = Viewer("a", participant=ALDER), Viewer("b", participant=BIRCH)
+    (change,) = ask(decisions, alder, WantedChanges(account=alice)).lines
+    assert [each.after for each in change.decisions] == [3]
+    assert ask(decisions, birch, WantedChanges(kind=Decided.TIER)).lines == ()
+    with pytest.raises(Refused):
+        ask(decisions, birch, WantedChanges(account=alice))
+
+
+@pytest.mark.control("AML same decision", "a past day shows the rules of that day")
+def test_a_past_day_shows_the_limits_tiers_assets_and_roles_of_then(ask: Ask) -> None:
+    def cap(look: Look, day: int) -> int:
+        limits = then(look, day, limits_now)
+        return latest(limits)[1, "USD", 2].limit_minor
+
+    assert [ask(cap, day) for day in range(3)] == [CAP_MINOR, 4_000_00, 3_000_00]
+    alder = Viewer("a", participant=ALDER)
+    alice = PEOPLE["alice"].account
+    for day, tier in ((0, 2), (2, 2)):
+        known = ask(then, day, accounts_of, alder)
+        assert {each.account: each.tier for each in known}[alice] == tier
+    assert {each.account: each.tier for each in ask(accounts_of, alder)}[alice] == 3
+    assert "GBP" not in ask(then, 2, asset_codes)
+    assert "GBP" in ask(asset_codes)
+    assert ask(then, 2, roles_now)["compliance"][0].participant == CENTRAL
+    assert ask(roles_now)["compliance"][0].participant == BIRCH
+
+
+def test_who_was_near_a_limit_stands_under_his_own_day_alone(ask: Ask) -> None:
+    alice = PEOPLE["alice"].account
+    near = [[each.party.account for each in ask(then, day, near_limits, SUPERVISOR)] for day in (0, 2)]  # fmt: skip
+    assert near == [[alice], []]
+    assert ask(near_limits, SUPERVISOR) == ()
+
+    def evening(look: Look) -> list[int]:
+        before = as_of(look, NOONS[0] - DAY_MS + 1)
+        return [each.used_minor for each in usage(before, SUPERVISOR, alice)]
+
+    assert ask(evening) == [4 * CAP_MINOR]

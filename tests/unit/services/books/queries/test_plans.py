@@ -1,0 +1,149 @@
+"""No question reads a large table from one end to the other, in neither database: the plans of all statements that answers are made of."""
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from sqlalchemy import Connection, event, select, text
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books import queries
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries import Wanted
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.visibility import Viewer
+from tests.books.ledgers import ALDER, BIRCH, START_MS, Everyday, Town, everyday
+from tests.unit.services.books.queries.conftest import Ask
+
+LARGE = ("payments", "entries", "blocks", "records", "accounts", "references", "tiers")
+"""Tables that grow with every payment, block or customer."""
+
+DAY_MS = 86_400_000
+STORY: Everyday = everyday()
+ALICE, BOB = STORY.alice.account, STORY.bob.account
+SUPERVISOR = Viewer("supervisor", everything=True)
+BANK = Viewer("a bank", participant=ALDER)
+CUSTOMER = Viewer("a customer", accounts=frozenset({ALICE}))
+
+
+def town() -> Town:
+    return STORY.town
+
+
+WANTED = {
+    "newest": Wanted(),
+    "oldest": Wanted(newest_first=False),
+    "behind a place": Wanted(after=Place(3, 1), newest_first=False),
+    "before a place": Wanted(before=Place(8, 1)),
+    "asset": Wanted(asset="EUR"),
+    "account": Wanted(other=BOB),
+    "bank": Wanted(other=BIRCH),
+    "amount": Wanted(amount_min=5, amount_max=7_00),
+    "time": Wanted(from_ms=START_MS, to_ms=START_MS + DAY_MS),
+    "settled": Wanted(status=Status.SETTLED),
+    "rejected": Wanted(status=Status.REJECTED),
+    "issues": Wanted(issues=True),
+    "issues of an asset": Wanted(issues=True, asset="EUR"),
+    "reason": Wanted(reason=RejectReason.ROLLING_TOTAL),
+    "id": Wanted(id=b"\x07" * 32),
+}
+"""Every way to ask for a page."""
+
+
+def questions() -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
+    """(name, function, arguments) of everything that is asked."""
+    until_ms = START_MS + 2 * DAY_MS
+    for viewer in (SUPERVISOR, BANK, CUSTOMER):
+        who = viewer.name
+        for name, wanted in WANTED.items():
+            yield f"payments for {who}: {name}", queries.payments, (viewer, wanted)
+            yield f"entries for {who}: {name}", queries.entries, (viewer, wanted)
+            yield f"history for {who}: {name}", queries.history, (viewer, ALICE, wanted)
+        yield f"balances for {who}", queries.balances, (viewer, ALICE)
+        yield f"balances then for {who}", queries.balances, (viewer, ALICE, 7)
+        yield f"statement for {who}", queries.statement, (viewer, ALICE, 2, 9)
+        yield f"curve for {who}", queries.curve, (viewer, ALICE, "USD", START_MS, until_ms)
+        yield (
+            f"payment by place for {who}",
+            queries.payment,
+            (viewer, Place(*STORY.places["SETTLED"])),
+        )
+        yield f"usage for {who}", queries.usage, (viewer, ALICE)
+        if viewer is not CUSTOMER:  # who hears nothing of limits
+            yield f"near limits for {who}", queries.near_limits, (viewer,)
+            yield f"positions for {who}", queries.positions, (viewer,)
+        yield f"flows for {who}", queries.flows, (viewer, START_MS, until_ms)
+        yield f"accounts for {who}", queries.held_accounts, (viewer, queries.WantedAccounts())
+        yield f"decisions for {who}", queries.decisions, (viewer, queries.WantedChanges())
+        yield f"refusals for {who}", queries.refusals, (viewer, START_MS, until_ms)
+        yield f"throughput for {who}", queries.throughput, (viewer, "USD", START_MS, until_ms)
+    richest = queries.WantedAccounts(bank=ALDER, asset="USD")
+    yield "a bank's largest accounts", queries.held_accounts, (BANK, richest)
+    tiers = queries.WantedChanges(account=ALICE)
+    yield "changes of a tier", queries.decisions, (BANK, tiers)
+    yield "supplies", queries.supplies, (SUPERVISOR, START_MS)
+    yield "members", queries.members, (SUPERVISOR,)
+    yield "touched", queries.touched, (Place(3, 0),)
+    yield "height at a time", queries.height_at, (START_MS + DAY_MS,)
+
+
+QUESTIONS = {name: (work, arguments) for name, work, arguments in questions()}
+
+
+@pytest.mark.parametrize("name", QUESTIONS)
+def test_no_large_table_is_read_from_end_to_end(ask: Ask, name: str) -> None:
+    work, arguments = QUESTIONS[name]
+    assert ask(whole_reads, work, arguments) == []
+
+
+def test_a_whole_read_would_be_noticed(ask: Ask) -> None:
+    def large_payments(look: Look) -> None:
+        rows = look.tables.payments
+        look.connection.execute(select(rows).where(rows.c.amount_minor > 5).limit(1))
+
+    assert ask(whole_reads, large_payments, ())
+
+
+def whole_reads(look: Look, work: Callable[..., Any], arguments: tuple[Any, ...]) -> list[str]:
+    """What the plans say of the question's statements, where they go through a whole large table."""
+    connection, said = look.connection, []
+
+    def hear(_: Any, __: Any, statement: str, parameters: Any, *___: Any) -> None:
+        said.append((statement, parameters))
+
+    event.listen(connection, "before_cursor_execute", hear)
+    work(look, *arguments)
+    event.remove(connection, "before_cursor_execute", hear)
+    assert said
+    explain = _sqlite if connection.dialect.name == "sqlite" else _postgres
+    large = re.compile(rf"\b({'|'.join(LARGE)})(_{look.tables.generation})?\b")
+    return [f"{plan}\n{statement}" for statement, parameters in said for plan in explain(connection, statement, parameters, large)]  # fmt: skip
+
+
+def _sqlite(
+    connection: Connection, statement: str, parameters: Any, large: re.Pattern[str]
+) -> Iterator[str]:
+    for *_, step in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {statement}", parameters):
+        if step.startswith("SCAN") and large.search(step):
+            yield step
+
+
+def _postgres(
+    connection: Connection, statement: str, parameters: Any, large: re.Pattern[str]
+) -> Iterator[str]:
+    """The tables are small here, so the planner is told not to read them whole if there is any other way."""
+    connection.execute(text("SET LOCAL enable_seqscan = off"))
+    plan = connection.exec_driver_sql(f"EXPLAIN (FORMAT JSON) {statement}", parameters).scalar_one()
+    steps = [(json.loads(plan) if isinstance(plan, str) else plan)[0]["Plan"]]
+    while steps:
+        step = steps.pop()
+        below = step.get("Plans", ())
+        if step["Node Type"] == "Limit":  # the first rows in an index's order, such as for min()
+            below = [each for each in below if "Scan" not in each["Node Type"] or "Filter" in each]
+        steps += below
+        reads = "Scan" in step["Node Type"] and large.search(step.get("Relation Name", ""))
+        if reads and not {"Index Cond", "Recheck Cond", "TID Cond"} & step.keys():
+            yield f"{step['Node Type']} on {step['Relation Name']}: {step.get('Filter')}"

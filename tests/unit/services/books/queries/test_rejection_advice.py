@@ -1,0 +1,83 @@
+"""Every refusal says what to do now."""
+
+import pytest
+
+from tallystick.contracts.aml.rule_outcome import MISSING_VERSION
+from tallystick.contracts.aml.rules.per_payment import R01, PaymentCap, payment_cap
+from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal, rolling_total
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries import rejection_advice
+from tallystick.services.books.queries.rejection_advice import (
+    Advice,
+    advice_for,
+    finding_says,
+    money,
+    strongest,
+)
+from tallystick.services.books.view_models import Asset
+
+USD, YEN = Asset("USD", 2), Asset("JPY", 0)
+
+
+@pytest.mark.parametrize("reason", [each for each in RejectReason if each.on_ledger])
+def test_every_reason_of_the_ledger_has_words_of_its_own(reason: RejectReason) -> None:
+    advice = advice_for(reason, Status.REJECTED)
+    assert not advice.do.startswith(
+        "Correct that"
+    )  # what is said of a reason that is not known here
+    assert advice.do.endswith(".")
+    assert not advice.title.endswith(".")
+    assert reason.code not in advice.title + advice.do
+
+
+def test_no_word_tells_how_to_get_around_a_limit() -> None:
+    said = " ".join(
+        advice_for(reason, Status.REJECTED).do.lower()
+        for reason in (RejectReason.CAP_PER_PAYMENT, RejectReason.ROLLING_TOTAL)
+    )
+    assert not any(word in said for word in ("split", "parts", "smaller", "another account"))
+
+
+def test_who_may_not_know_the_reason_hears_whom_to_ask() -> None:
+    assert advice_for(None, Status.REJECTED) == Advice(
+        "It did not settle", "Nothing was paid. Your bank can tell you more."
+    )
+
+
+def test_what_waits_is_not_called_refused() -> None:
+    waits = advice_for(RejectReason.INSUFFICIENT_FUNDS, Status.QUEUED)
+    assert waits.title == "It waits for money"
+    assert advice_for(RejectReason.ROLLING_TOTAL, Status.HELD).title == "It waits for a decision"
+
+
+def test_what_the_rules_found_is_a_sentence_with_its_numbers() -> None:
+    total = rolling_total(RollingTotal(1, 10_000_00), 500_00, 9_800_00)
+    assert (
+        finding_says(total, USD, 500_00)
+        == "9,800.00 of 10,000.00 USD used in 24 hours; this payment needs 500.00."
+    )
+    cap = payment_cap(PaymentCap(1, 5_000), 7_000)
+    assert (
+        finding_says(cap, YEN, 7_000) == "One payment may be at most 5,000 JPY; this one is 7,000."
+    )
+    assert strongest((total, cap)) is cap
+    missing = finding_says(payment_cap(None, 7_000), YEN, 7_000)
+    assert missing.startswith("No limit is set for JPY")
+
+
+def test_the_rules_numbers_are_those_of_the_contracts() -> None:
+    assert (rejection_advice.CAP, rejection_advice.ROLLING, rejection_advice.MISSING_VERSION) == (
+        R01,
+        R04,
+        MISSING_VERSION,
+    )
+
+
+def test_amounts_are_written_with_all_their_decimals() -> None:
+    assert [money(minor, 2) for minor in (0, 5, -1_250_75, 2**63 - 1)] == [
+        "0.00",
+        "0.05",
+        "−1,250.75",
+        "92,233,720,368,547,758.07",
+    ]

@@ -1,0 +1,75 @@
+"""Text stays text, whatever separates the columns; numbers and times are written as their reader's spreadsheet takes them."""
+
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from tallystick.services.books.spreadsheets import xlsx_writer
+from tallystick.services.books.spreadsheets.cells import Amount, Column, Moment
+from tallystick.services.books.spreadsheets.csv_writer import PLAIN, Style, csv_text, style_for
+from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
+from tallystick.wallet.tabular.spreadsheet_writer import guarded
+from tests.books.workbooks import sheets_in
+
+ZURICH = ZoneInfo("Europe/Zurich")
+NOON_MS = 1_767_697_200_000
+ROW = (Moment(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7, 0), 48_210, None)
+
+
+@pytest.mark.control("PCI 6.2.4", "no text becomes a formula in a spreadsheet")
+@pytest.mark.parametrize(
+    "text",
+    ["=1+1", "+41 79", "-5", "@SUM(A1)", "\t=1", "Rent 12;=1+1;", "a, =1+1", "a|@b", 'a;"=1+1"', "a\t-2", "＝1+1", ' "=1'],
+)  # fmt: skip
+def test_no_part_of_a_text_begins_as_a_formula(text: str) -> None:
+    for separator in ";,|\t":
+        for cell in guarded(text).split(separator):
+            assert not cell.lstrip(' "').startswith(("=", "+", "-", "@", "\t", "＝")), cell
+
+
+@pytest.mark.parametrize(
+    "text", ["Müller & Söhne", "Invoice 12-5", "a = b", "x@example.com", "請求書 77"]
+)
+def test_ordinary_text_stays_as_it_is(text: str) -> None:
+    assert guarded(text) == text
+
+
+@pytest.mark.parametrize(
+    ("languages", "decimal", "style"),
+    [
+        ("", "", Style(",", ".", for_people=True)),
+        ("en-GB,de;q=0.5", "", Style(",", ".", for_people=True)),
+        ("de-DE,de;q=0.9,en;q=0.8", "", Style(";", ",", for_people=True)),
+        ("de-CH", "", Style(";", ".", for_people=True)),
+        ("es-MX", "", Style(",", ".", for_people=True)),
+        ("en", "comma", Style(";", ",", for_people=True)),
+        ("de", "point", Style(",", ".", for_people=True)),
+    ],
+)
+def test_the_file_is_written_as_the_readers_country_writes(
+    languages: str, decimal: str, style: Style
+) -> None:
+    assert style_for(languages, decimal) == style
+
+
+def test_programs_and_people_get_the_same_row_each_in_his_way() -> None:
+    plain = "2026-01-06T12:00:00.000+01:00,Müller; Söhne,-1250.75,7,48210,\r\n"
+    assert csv_text([ROW], ZURICH, PLAIN) == plain
+    german = '2026-01-06 12:00:00;"Müller; Söhne";-1250,75;7;48210;\r\n'
+    assert csv_text([ROW], ZURICH, style_for("de")) == german
+
+
+def test_a_workbook_goes_on_in_the_next_sheet_and_loses_no_digit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(xlsx_writer, "ROWS_MAX", 3)
+    file = tmp_path / "table.xlsx"
+    book = Workbook(file, "Payments", [Column("text", "Text"), Column("amount", "Amount")], ZURICH)
+    long = Amount(12_345_678_901_234_56, 2)
+    book.add([("0001", Amount(12_50, 2)), ("=1+1", long), ("http://x", Amount(1, 2))])
+    book.close()
+    assert sheets_in(file.read_bytes()) == [
+        [["Text", "Amount"], ["0001", "12.5"], ["=1+1", "12345678901234.56"]],
+        [["Text", "Amount"], ["http://x", "0.01"]],
+    ]

@@ -1,0 +1,75 @@
+"""What people have added keeps its form by migrations, and survives one that is cut short."""
+
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from alembic.autogenerate import compare_metadata
+from alembic.runtime.migration import MigrationContext
+from sqlalchemy import insert, inspect, select, text
+
+import tallystick.node
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.store import notes
+from tallystick.services.books.store.migration_runner import VERSIONS, migrate
+from tallystick.services.books.store.tables import KEPT, NOTES
+from tallystick.services.books.visibility import Viewer
+from tallystick.services.iso.interbank.tables import PASSED
+from tallystick.services.iso.tables import ANSWERS, MESSAGES
+from tallystick.services.personal_data.payee_directory import PAYEES
+
+KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
+"""Tables of every room that adds some: they belong to `KEPT` once their module is imported."""
+
+NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}
+
+
+async def test_the_migrations_make_the_tables_that_the_code_describes(database):
+    """Those of all packages that keep something in the store, each in a module that is called after its tables."""
+    node = Path(tallystick.node.__file__).parent
+    for path in node.rglob("*tables*.py"):
+        parts = path.relative_to(node).with_suffix("").parts
+        import_module(".".join(("tallystick.node", *parts)))
+
+    def differences(connection):
+        context = MigrationContext.configure(connection, opts={"version_table": VERSIONS})
+        return compare_metadata(context, KEPT)
+
+    await database.write(migrate)
+    assert all(table.metadata is KEPT for table in KINDS)
+    assert await database.read(differences) == []
+
+
+async def test_a_second_run_changes_nothing(database):
+    await database.write(migrate)
+    await database.write(lambda connection: connection.execute(insert(NOTES), NOTE) and None)
+    await database.write(migrate)
+    rows = await database.read(lambda connection: connection.execute(select(NOTES.c.sealed)).all())
+    assert rows == [(b"asked twice",)]
+
+
+async def test_one_that_is_cut_short_leaves_nothing_behind(database):
+    def interrupted(connection):
+        migrate(connection)
+        raise KeyError("the power went")
+
+    with pytest.raises(KeyError):
+        await database.write(interrupted)
+    assert await database.read(lambda connection: inspect(connection).get_table_names()) == []
+    await database.write(migrate)
+
+
+async def test_tables_of_a_newer_release_are_left_alone_and_named(database):
+    await database.write(migrate)
+    newer = text(f"INSERT INTO {VERSIONS} VALUES ('99')")
+    await database.write(lambda connection: connection.execute(newer) and None)
+    with pytest.raises(OperationalError, match="newer release"):
+        await database.write(migrate)
+
+
+async def test_a_bank_with_a_large_number_has_notes_of_its_own(database, vault):
+    """Participants' numbers go up to 2³²; PostgreSQL's usual integers end at 2³¹."""
+    await database.write(migrate)
+    bank = Viewer("token:bank", participant=2**32 - 1)
+    written = await database.keep(notes.write, vault, bank, bytes(20), None, "called him", 1)
+    assert await database.read(notes.beside, vault, bank, bytes(20), None) == [written]

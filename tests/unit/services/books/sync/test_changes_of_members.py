@@ -1,0 +1,86 @@
+"""Whoever votes on the next block follows from genesis, one certified change after the other."""
+
+from functools import cache
+
+import pytest
+from msgspec.structs import replace
+from sqlalchemy import Connection
+
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import Refused
+from tallystick.node.core.replica import Replica
+from tallystick.node.core.sync.block_ranges import BLOCK_RUN
+from tallystick.services.books.block_store.block_ranges import blocks_from, keep_runs, steps_to
+from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.certified_block import CheckedRun
+from tallystick.services.books.cursor import Place
+from tallystick.services.books.database import Database
+from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.sync.block_verifier import Checker
+from tests.books.runs import runs_of
+from tests.unit.node.core.test_epoch_change import Epochs, settled
+
+
+@cache
+def changed() -> Replica:
+    """A member of a network that has put a spare in another member's place, and then taken one in."""
+    lab = Epochs(real=True)
+    for raw in (lab.issue(), lab.activation(), lab.issue(), lab.change(joining=(8,)), lab.issue()):
+        settled(lab, 0, raw)
+        lab.pass_time(500)
+    core = lab.core(0)
+    assert core.ledger.members.epoch == 2
+    return core
+
+
+def checker() -> Checker:
+    first = changed().ledger.block(1)
+    assert first is not None
+    return Checker(changed().ledger.genesis, 0, first.header.parent_link)
+
+
+def test_runs_end_with_their_epoch_and_name_the_next_members() -> None:
+    follower = checker()
+    taken = [follower.take(data) for data in runs_of(changed())]
+    assert (follower.epoch, follower.link) == (2, changed().ledger.link)
+    steps = [run.closes for run in taken if run.closes is not None]
+    assert steps == [changed().ledger.step_to(epoch) for epoch in (1, 2)]
+
+
+def test_other_members_than_the_certified_ones_are_refused() -> None:
+    follower, data = checker(), next(runs_of(changed()))
+    run = BLOCK_RUN.decode(data)
+    assert run.opens is not None
+    fewer = replace(run.opens, members=run.opens.members[:-1])
+    for opens in (None, fewer):
+        spoiled = BLOCK_RUN.encode(replace(run, opens=opens))
+        with pytest.raises(Refused):
+            follower.take(spoiled)
+    assert follower.take(data).closes is not None
+
+
+async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -> None:
+    ledger, follower = changed().ledger, checker()
+    await database.write(begin_books, ledger.genesis)
+    runs: list[CheckedRun] = [follower.take(data) for data in runs_of(changed())]
+    await database.write(keep_runs, runs)
+
+    def check(connection: Connection) -> set[int]:
+        receipts, verifier, epochs, height = (
+            Receipts(connection),
+            Verifier(ledger.genesis),
+            set(),
+            1,
+        )
+        while blocks := blocks_from(connection, height):
+            for block in blocks:
+                for index in range(len(block.bodies)):
+                    verdict = verifier.receipt(receipts.at(Place(block.header.height, index)))
+                    assert verdict.ok, verdict
+                    epochs.add(block.header.epoch)
+            height += len(blocks)
+        return epochs
+
+    assert await database.read(check) == {0, 1, 2}
+    again = Checker(ledger.genesis, ledger.height, ledger.link, await database.read(steps_to, 9))
+    assert again.epoch == 2

@@ -1,0 +1,27 @@
+"""What lapses before somebody works again is told today."""
+
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from tallystick.services.books.business_days import next_working_day_ms
+
+ZURICH = ZoneInfo("Europe/Zurich")
+
+
+@pytest.mark.parametrize(
+    ("now", "then"),
+    [
+        ("2026-12-22 10:00", "2026-12-23 09:00"),
+        ("2026-12-25 18:00", "2026-12-28 09:00"),  # Friday
+        ("2026-12-27 23:59", "2026-12-28 09:00"),  # Sunday
+        ("2026-03-27 12:00", "2026-03-30 09:00"),  # the clocks change in between
+    ],
+)
+def test_the_next_working_day_begins_at_nine(now: str, then: str) -> None:
+    now_ms, then_ms = (
+        int(datetime.fromisoformat(text).replace(tzinfo=ZURICH).timestamp() * 1000)
+        for text in (now, then)
+    )
+    assert next_working_day_ms(now_ms, ZURICH) == then_ms

@@ -1,0 +1,40 @@
+"""A day of the books begins at midnight somewhere, also on a machine without time zone files."""
+
+import sys
+import zoneinfo
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import pytest
+
+from tallystick.services.books.time_zones import zone_of
+
+
+@pytest.fixture
+def bare(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """As in a small container, without the package tzdata."""
+    for name in {"tzdata", *(each for each in sys.modules if each.startswith("tzdata."))}:
+        monkeypatch.setitem(sys.modules, name, None)
+    before = zoneinfo.TZPATH
+    zoneinfo.reset_tzpath(())
+    zoneinfo.ZoneInfo.clear_cache()
+    yield
+    zoneinfo.reset_tzpath(before)
+
+
+def test_utc_needs_no_files(bare: None) -> None:
+    moment = datetime(2026, 7, 1, 12, tzinfo=zone_of("UTC"))
+    assert moment == datetime(2026, 7, 1, 12, tzinfo=UTC)
+    assert (moment.tzname(), zone_of("UTC").key) == ("UTC", "UTC")
+
+
+def test_another_zone_says_what_is_missing(bare: None) -> None:
+    with pytest.raises(ValueError, match="install Debian's package tzdata"):
+        zone_of("Europe/Zurich")
+
+
+def test_a_mistyped_zone_is_named() -> None:
+    assert zone_of("Europe/Zurich").key == "Europe/Zurich"
+    for wrong in ("Europe/Zuerich", "../etc/passwd", ""):
+        with pytest.raises(ValueError, match="does not know"):
+            zone_of(wrong)

@@ -1,0 +1,55 @@
+"""Amounts as people type them, in every country's way."""
+
+import pytest
+
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.web.amount_input import amount_typed, amounts_meant
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["1250.75", "1,250.75", "1.250,75", "1 250,75", "1'250.75", "1’250.75", "1\u00a0250,75 €", "EUR 1.250,75", "1250,75 eur", "1250.750", "01250.75"],
+)  # fmt: skip
+def test_an_amount_is_the_same_however_it_is_written(text: str) -> None:
+    assert amount_typed(text, "EUR", 2) == "1250.75"
+
+
+@pytest.mark.parametrize(
+    ("text", "asset", "decimals", "minor"),
+    [
+        ("41,10", "EUR", 2, (41_10,)),
+        ("1.999,00", "EUR", 2, (1_999_00,)),
+        ("1.250", "EUR", 2, (1_25, 1_250_00)),
+        ("1,250", "USD", 2, (1_25, 1_250_00)),
+        ("1.250", "JPY", 0, (1_250,)),
+        ("1'999.–", "CHF", 2, (1_999_00,)),
+        ("-25.00", "USD", 2, (25_00,)),
+        ("12,50 zł", "PLN", 2, (12_50,)),
+        ("12,50 kr", "SEK", 2, (12_50,)),
+        ("0,05", "USD", 2, (5,)),
+        ("12 USD", "EUR", 2, ()),
+        ("Invoice 77", "EUR", 2, ()),
+        ("12.345", "USD", 2, (12_345_00,)),
+        ("", "USD", 2, ()),
+        ("0", "USD", 2, ()),
+    ],
+)
+def test_a_search_knows_each_amount_that_a_text_may_mean(
+    text: str, asset: str, decimals: int, minor: tuple[int, ...]
+) -> None:
+    assert amounts_meant(text, asset, decimals) == minor
+
+
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        ("1.250", r"may mean 1250 or 1\.250: write all decimals, such as 1250\.00"),
+        ("12,345 €", r"may mean 12345 or 12\.345"),
+        ("-5", "is not an amount of EUR such as 1250.75"),
+        ("5 USD", "is not an amount of EUR"),
+        ("12,345,6", "is not an amount"),
+    ],
+)
+def test_what_is_to_be_paid_is_one_amount_or_a_sentence(text: str, sentence: str) -> None:
+    with pytest.raises(Refused, match=sentence):
+        amount_typed(text, "EUR", 2)

@@ -1,0 +1,50 @@
+"""A small model, trained once for all tests of a process."""
+
+from functools import cache
+
+from msgspec.structs import replace
+
+from tallystick.services.fraud.model_builder import Size, practised
+from tallystick.services.fraud.models.boosted_trees import TrainedTrees
+from tallystick.services.fraud.models.training import Trained, train
+from tallystick.services.fraud.training_examples import Example
+
+SMALL = Size(days=10, people=150, towns=2)
+
+
+@cache
+def examples(seed: int = 0) -> tuple[Example, ...]:
+    return tuple(practised(SMALL, seed))
+
+
+@cache
+def trained() -> Trained:
+    return train(examples())
+
+
+@cache
+def model() -> TrainedTrees:
+    return TrainedTrees(trained().text, trained().scale, b"m" * 32, trained().spread)
+
+
+@cache
+def full() -> TrainedTrees:
+    """The model that `fraud train` makes by default, for tests of how good it is. It takes some seconds."""
+    found = train(practised(Size(), 0))
+    return TrainedTrees(found.text, found.scale, b"f" * 32, found.spread)
+
+
+@cache
+def strict() -> TrainedTrees:
+    """A model for tests of what stands around models: high from the third payment of a day just below the limit on, and for nothing else."""
+    usual = [
+        replace(each, pattern="")
+        for each in examples()[-1_200:]
+        if each.features.just_below_day < 3
+    ]
+    odd = [
+        replace(each, pattern="parts", features=replace(each.features, just_below_day=3 + at % 5))
+        for at, each in enumerate(usual)
+    ]
+    found = train([*usual, *odd])
+    return TrainedTrees(found.text, found.scale, b"s" * 32, found.spread)

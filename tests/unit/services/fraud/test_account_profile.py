@@ -1,0 +1,19 @@
+"""The short cuts in counting whom an account has dealt with give what plain counting gives."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tallystick.services.fraud.account_profile import meet, met_since, new_since
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 3), st.sampled_from([b"a", b"b", b"c", b"d"])), max_size=12),
+    st.integers(-2, 20),
+)
+def test_those_met_and_those_met_anew_are_counted_as_one_by_one(meetings, since_ms):
+    known, now_ms = {}, 0
+    for later_ms, account in meetings:
+        now_ms += later_ms
+        meet(known, account, now_ms)
+    assert met_since(known, since_ms) == sum(last > since_ms for _, last in known.values())
+    assert new_since(known, since_ms, 0) == sum(first > since_ms for first, _ in known.values())

@@ -1,0 +1,134 @@
+"""A hub without a network: the real store, keys, folders and answers, and payments that end as a test says.
+
+Everything that a process has in memory is made by `start`, so a test may stop one at any point and go on with the next.
+"""
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from datetime import UTC, tzinfo
+from pathlib import Path
+from types import SimpleNamespace
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.iso20022.messages import Message, read
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.values import StatusReport
+from tallystick.services.books.database import Database
+from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.iso import store
+from tallystick.services.iso.inbox import Inbox
+from tallystick.services.iso.inquiries import Answered
+from tallystick.services.iso.intake import Intake
+from tallystick.services.iso.interbank.atomic_folder import Folder
+from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.payment_processor import Paid, Verdicts
+from tallystick.services.iso.payment_status import Verdict
+from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.worker import Parts, Working
+from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.vault import open_vault
+from tests.unit.network.iso20022.samples import UETR, document
+
+SETTLED = Verdict("ACSC")
+
+
+class Killed(BaseException):
+    """The process ends here."""
+
+
+class Payments:
+    """In the place of `Paying`: remembers what was paid, and ends payments as `verdict` says."""
+
+    def __init__(self) -> None:
+        self.paid: list[bytes] = []
+        self.verdict: Callable[[store.Row, Message], Verdict] = lambda row, message: SETTLED
+
+    async def pay(self, payments: Sequence[Paid]) -> AsyncIterator[Verdicts]:
+        self.paid += [row.key for row, _ in payments if row.key not in self.paid]
+        yield {row.number: self.verdict(row, message) for row, message in payments}
+
+    async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
+        return set(refusals)
+
+
+class Hub:
+    """One hub over one store. `start` begins a new process."""
+
+    def __init__(self, folder: Path, database: Database, zone: tzinfo = UTC) -> None:
+        self.folder, self.database = folder, database
+        self.payments = Payments()
+        self.asked: list[Message] = []
+        self.now_ms = 1_798_000_000_000
+        self.zone = zone
+        self.out = folder / "out"
+
+    async def start(self) -> None:
+        settings = SimpleNamespace(
+            people_keys="sqlite:///people-keys.sqlite", database="sqlite:///books.sqlite"
+        )
+        self.vault = open_vault(settings, self.folder / "books.toml")
+        await self.database.keep(migrate)
+        await self.database.keep(bind, self.vault)
+        clock = lambda: self.now_ms  # noqa: E731
+        self.watch = Watch(CollectorRegistry(), self.database, clock)
+        by = Writer("BANKDEFF", None, None, None)
+        self.answers = Answers(self.database, self.vault, by, Folder(self.out), self.watch, clock)
+        self.intake = Intake(self.database, self.vault, clock, self.zone)
+        parts = Parts(self.database, self.vault, self.payments, self.answers, self, clock)
+        self.working = Working(parts, open_after_ms=30_000)
+        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.working.call)
+        await self.intake.begin()
+        await self.answers.begin()
+
+    async def answer(self, asked: Sequence[Paid]) -> Answered:
+        """In the place of `Asking`."""
+        self.asked += [message for _, message in asked]
+        return Answered(silent=[row.number for row, _ in asked])
+
+    async def take(self, *texts: str) -> object:
+        """Take one file."""
+        return await self.intake.take(
+            ["<All>", *texts, "</All>"][n].encode() for n in range(len(texts) + 2)
+        )
+
+    async def look(self) -> None:
+        """Take what lies in the folder: a file counts once it has not changed between two looks."""
+        await self.inbox.look()
+        await self.inbox.look()
+
+    async def work(self) -> None:
+        """Work until nothing is due."""
+        while rows := await self.database.read(store.due, self.now_ms, 500):
+            await self.working._work(rows)
+
+    def statuses(self) -> dict[str, str]:
+        """What lies in the folder: UETR → status."""
+        found = {}
+        for file in self.out.glob("*.xml"):
+            (message,) = read([file.read_bytes()])
+            assert isinstance(message.content, StatusReport)
+            (payment,) = message.content.payments
+            found[payment.original.ids.uetr] = payment.status
+        return found
+
+
+def payment(uetr: str, amount: str = "12.50") -> str:
+    return document().replace(UETR, uetr).replace("1250.75", amount)
+
+
+def uetrs(count: int) -> list[str]:
+    return [str(uuid.UUID(int=number, version=4)) for number in range(count)]
+
+
+@asynccontextmanager
+async def hub(folder: Path, database: Database, zone: tzinfo = UTC) -> AsyncIterator[Hub]:
+    made = Hub(folder, database, zone)
+    await made.start()
+    try:
+        yield made
+    finally:
+        made.vault.close()
+        await asyncio.sleep(0)

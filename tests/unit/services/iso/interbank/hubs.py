@@ -1,0 +1,196 @@
+"""Hubs of a town's banks in one event loop: real books, keys, files and TLS on this machine's loopback, with no node.
+
+async with hubs(folder, town, ALDER, BIRCH) as (alder, birch):
+    (root,) = await alder.passing.hand_over(BIRCH, [handed(...)])
+    town.seal(town.pays(..., payload_root=root))
+    await birch.follow()
+    birch.received()
+"""
+
+import ssl
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from aiohttp import web
+from msgspec import structs
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.transport.tls import make_identity
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.database import open_database
+from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.iso.interbank.atomic_folder import Folder
+from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.iso.interbank.gateway_descriptor import Card, card_digest, card_to_bytes
+from tallystick.services.iso.interbank.gateway_keys import HubKeys, make_keys
+from tallystick.services.iso.interbank.inbound_delivery import Arriving, Settled
+from tallystick.services.iso.interbank.local_identity import OwnHub
+from tallystick.services.iso.interbank.peer_client import PATH
+from tallystick.services.iso.interbank.receiver import Taking
+from tallystick.services.iso.interbank.root_keys import RootKeys
+from tallystick.services.iso.interbank.sender import Handed, Passing
+from tallystick.services.personal_data.identifiers import iban_mark
+from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.vault import open_vault
+from tests.books.ledgers import Holder, Town, filled_books
+from tests.books.runs import runs_of
+from tests.sim.crypto import spend_key
+from tests.unit.network.iso20022.samples import document, one
+
+
+class TownRoots:
+    """Root keys as the town's ledger has them now."""
+
+    def __init__(self, town: Town) -> None:
+        self._town = town
+
+    async def of(self, bank: int) -> RootKeys:
+        account = self._town.ledger.account(self._town.root(bank).account)
+        return RootKeys(account.keys, account.threshold)
+
+
+class Hub:
+    """One bank's."""
+
+    def __init__(self, folder: Path, town: Town, bank: int) -> None:
+        self.folder, self.town, self.bank = folder, town, bank
+        self.disputed: list[Settled] = []
+        self.directory: dict[str, bytes] = {}
+        """IBAN → ledger account."""
+        self.known_key = bank
+        """Number of the root key that signs cards."""
+        self.store = ""
+        """URL of the books' database; empty: a file of SQLite."""
+        self._blocks = 0
+        folder.mkdir(parents=True)
+        self.tls = make_identity("hub", folder / "tls.key", folder / "tls.crt")
+
+    async def open(self) -> None:
+        """Listen, and make a card for that address."""
+        self.database = open_database(self.store or f"sqlite:///{self.folder / 'books.sqlite'}")
+        self.books = await filled_books(self.database, self.town)
+        self._blocks = len(self.town.blocks)
+        settings = SimpleNamespace(people_keys="sqlite:///people-keys.sqlite")
+        self.vault = open_vault(settings, self.folder / "books.toml")
+        await self.database.keep(bind, self.vault)
+        app = web.Application()
+        app.router.add_post(PATH, self._handle)
+        self.runner = web.AppRunner(app, access_log=None)
+        await self.runner.setup()
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.folder / "tls.crt", self.folder / "tls.key")
+        await web.TCPSite(self.runner, "127.0.0.1", 0, ssl_context=context).start()
+        self.url = f"https://127.0.0.1:{self.runner.addresses[0][1]}"
+        self.renew_card(1)
+        self.start()
+
+    def start(self) -> None:
+        """Everything that a process has in memory."""
+        town = self.town
+        digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))
+        own = OwnHub(self.folder / "hub-card.json", self.folder / "hub-keys.json")
+        clock = lambda: town.now_ms  # noqa: E731
+        self.cards = Cards(self.database, digester, TownRoots(town), clock)
+        self.passing = Passing(own, self.cards, self.database, self.vault)
+        self.taking = Taking(own, self.cards, self.books, self.vault, self._directory, clock)
+        self.arriving = Arriving(
+            self.books,
+            self.vault,
+            Folder(self.folder / "received"),
+            Writer("BANKFRPPXXX", None, None, None),
+            self.disputed.append,
+            clock,
+        )
+
+    async def _handle(self, request: web.Request) -> web.Response:
+        return await self.taking.handle(request)
+
+    def _directory(self, look: Any, marks: Any) -> Any:
+        known = {iban_mark(iban): account for iban, account in self.directory.items()}
+        return {mark: known[mark] for mark in marks if mark in known}
+
+    def renew_card(self, made_ms: int, **changes: Any) -> Card:
+        """Make new keys and a card for them, signed by the bank's root key."""
+        make_keys(self.folder / "hub-keys.json", made_ms)
+        sealing, signing = HubKeys.load(self.folder / "hub-keys.json").newest
+        chain = self.town.ledger.chain
+        card = Card("tallystick/hub-card", 1, chain, self.bank, made_ms, self.url, self.tls, sealing, signing)  # fmt: skip
+        self.card = self.sign(structs.replace(card, **changes))
+        (self.folder / "hub-card.json").write_bytes(card_to_bytes(self.card))
+        return self.card
+
+    def sign(self, card: Card) -> Card:
+        digester = Digester(Domain(self.town.ledger.chain, genesis_hash(self.town.genesis)))
+        signature = spend_key(self.known_key).sign_recoverable(card_digest(digester, card), hasher=None)[:64]  # fmt: skip
+        return structs.replace(card, signatures=(signature,))
+
+    async def follow(self) -> int:
+        """Write the town's new blocks, and give out what has arrived."""
+        height, blocks = self._blocks, self.town.blocks
+        if blocks[height:]:
+            checker = Checker(self.town.genesis, height, blocks[height - 1].link)
+            runs = [checker.take(data) for data in runs_of(self.town, height + 1)]
+            await self.database.write(keep_runs, runs)
+            await self.database.write(BlockWriter().write, blocks[height:])
+        self._blocks = len(blocks)
+        return await self.arriving.look()
+
+    def received(self) -> list[bytes]:
+        """The files that the bank's own system finds."""
+        return [file.read_bytes() for file in sorted((self.folder / "received").glob("*.xml"))]
+
+    async def close(self) -> None:
+        await self.passing.close()
+        await self.runner.cleanup()
+        await self.database.close()
+        self.vault.close()
+
+
+@asynccontextmanager
+async def hubs(
+    folder: Path, town: Town, *banks: int, stores: Sequence[str] = ()
+) -> AsyncIterator[list[Hub]]:
+    """Hubs that know each other's cards. `stores`: URLs of their databases."""
+    opened = [Hub(folder / str(bank), town, bank) for bank in banks]
+    for hub, store in zip(opened, stores, strict=False):
+        hub.store = store
+    for hub in opened:
+        await hub.open()
+    for hub in opened:
+        for other in opened:
+            if other is not hub:
+                await hub.cards.know(other.card)
+    try:
+        yield opened
+    finally:
+        for hub in opened:
+            await hub.close()
+
+
+def message(name: str = "pacs.008.001.08", **changes: str) -> Message:
+    """One of the samples, with some of its text replaced."""
+    text = document(name)
+    for old, new in changes.items():
+        text = text.replace(old, new)
+    return one(text)
+
+
+def handed(town: Town, payer: Holder, payee: Holder, number: int = 1, /, **changes: Any) -> Handed:
+    """A payment of 1250.75 EUR, which is what the samples are about."""
+    values: dict[str, Any] = {
+        "payment": bytes([number]) * 32,
+        "payer": payer.account,
+        "payee": payee.account,
+        "asset": "EUR",
+        "amount_minor": 1250_75,
+        "until_ms": town.now_ms + 600_000,
+        "message": message(),
+    }
+    return Handed(**(values | changes))

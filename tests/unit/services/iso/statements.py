@@ -1,0 +1,66 @@
+"""Statements as their readers find them: what each message of an account's day says."""
+
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from typing import Any
+
+from lxml import etree
+
+from tallystick.network.iso20022.camt_writer import CLOSED_DAY
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.services.books.time_zones import zone_of
+from tallystick.services.iso.account_reports import Reporter, ReportFile
+from tests.books.ledgers import Holder
+from tests.unit.services.books.queries.conftest import Filled
+
+ZONE = zone_of("Europe/Zurich")
+BY = Writer("BANKDEFF", None, None, None)
+NOW = datetime(2026, 12, 24, 12, tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class Page:
+    """What a reader finds in one message."""
+
+    kind: str
+    currency: str
+    number: int
+    is_last: bool
+    balances: dict[str, int]
+    moved: list[int]
+    root: Any
+
+
+def minor(element: Any) -> int:
+    amount = int(element.find("{*}Amt").text.replace(".", ""))
+    return -amount if element.find("{*}CdtDbtInd").text == "DBIT" else amount
+
+
+def page_of(file: ReportFile) -> Page:
+    root = etree.fromstring(file.content)
+    report = root[0][1]
+    balances = {}
+    for each in report.findall("{*}Bal"):
+        tags = each.findall("{*}Tp//{*}Cd")
+        balances[" ".join(tag.text for tag in tags)] = minor(each)
+    return Page(
+        etree.QName(root).namespace[-15:],
+        report.find("{*}Acct/{*}Ccy").text,
+        int(report.findtext(".//{*}PgNb", "1")),
+        report.findtext(".//{*}LastPgInd", "true") == "true",
+        balances,
+        [minor(each) for each in report.findall("{*}Ntry")],
+        root,
+    )
+
+
+def pages(
+    filled: Filled, account: Holder, day: date, name: str = CLOSED_DAY, **more: Any
+) -> list[Page]:
+    """The reports of a day, as a reader finds them."""
+
+    async def ask() -> list[ReportFile]:
+        reporter = Reporter(filled.books, account.bank, BY, ZONE, **more)
+        return [file async for file in reporter.day(name, account.account, day, NOW)]
+
+    return [page_of(file) for file in filled.run(ask())]

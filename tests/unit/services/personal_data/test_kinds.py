@@ -1,0 +1,17 @@
+"""No kind of record is forgotten when somebody is shown or erased."""
+
+import re
+from pathlib import Path
+
+from tallystick.cli import record_kinds as kinds
+
+
+def test_every_kind_of_record_is_joined():
+    node = Path(kinds.__file__).parents[1]
+    made = [
+        name
+        for path in node.rglob("*.py")
+        for name in re.findall(r"\bKind\(\s*\"([^\"]+)\"", path.read_text())
+    ]
+    assert len(made) >= 5
+    assert sorted(made) == sorted(kind.name for kind in kinds.KINDS)

@@ -1,0 +1,1 @@
+"""Private mixins that implement the methods of `Wallet`, grouped by topic."""

@@ -1,0 +1,62 @@
+"""`--approvals FILE`: writes a command's transaction to a file for others to sign, instead of sending it."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+import msgspec
+import typer
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.transactions import RaiseLevel, Transaction
+from tallystick.wallet.cli.output import show_json
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+
+MARGIN_MS = 60_000
+"""A request is valid for as long as the network allows, less this for clocks that differ."""
+
+
+def request_valid_for_ms(max_validity_ms: int) -> int:
+    """Return how long a request is valid; where the network allows less than two minutes, half of it."""
+    return max_validity_ms - min(MARGIN_MS, max_validity_ms // 2)
+
+
+class Wanted(Exception):
+    """Raised where a signature is needed: the transaction that others are to sign, and the file for it."""
+
+    def __init__(self, transaction: Transaction, file: Path) -> None:
+        super().__init__("others sign this")
+        self.transaction = transaction
+        self.file = file
+
+
+class Nobody:
+    """A signer without a key: it raises `Wanted` with the transaction."""
+
+    key = b""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+
+    def sign(self, _: bytes, transaction: Transaction) -> NoReturn:
+        raise Wanted(transaction, self.file)
+
+
+async def ask(wallet: "Wallet", wanted: Wanted, json: bool) -> None:
+    """Write the request, and print it. Who may sign, and how many must, comes from the proven record of the paying account."""
+    from tallystick.wallet.core import approvals
+
+    holder = await wallet.balance(wanted.transaction.account)
+    until_ms = wallet.now_ms() + request_valid_for_ms(wallet.terms.max_validity_ms)
+    if isinstance(wanted.transaction, RaiseLevel):  # what the members signed ends earlier
+        until_ms = min(until_ms, *(each.until_ms for each in wanted.transaction.ready))
+    lasting = msgspec.structs.replace(wanted.transaction, valid_until_ms=until_ms)
+    approval = approvals.request(lasting, wallet.digester, holder.keys, holder.threshold)
+    write_output(wanted.file, approvals.to_bytes(approval), private=True, replace=False)
+    if json:
+        keys = [key.hex() for key in approval.keys]
+        show_json({"file": str(wanted.file), "threshold": approval.threshold, "keys": keys})
+    else:
+        many = f"{approval.threshold} of {len(approval.keys)}"
+        typer.echo(f"{wanted.file}: not sent. {many} must sign it: tallystick approval sign FILE")

@@ -1,0 +1,81 @@
+"""`tallystick record changes`: who changed which limit, tier, asset or role, from what to what."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import Json, Reader
+from tallystick.wallet.cli.output import harmless, moment, show_json, show_table, telling
+from tallystick.wallet.core.change_description import FRAUD_SCORE, SPAN, score_rule
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.history.entries import ChangeAnswer, DecisionAnswer
+
+COLUMNS = ("signed (UTC)", "what", "before", "since then", "from block", "signed by", "receipt")
+
+
+@grouped
+def changes(
+    *,
+    asset: Annotated[str | None, typer.Option("--asset", help="Only of this asset.")] = None,
+    account: Annotated[
+        str | None, typer.Option("--account", help="Only the tiers of this account.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Changes at most.")] = 50,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Who changed which limit, tier, asset or role, from what to what and since which block, the newest first. The books know it."""
+
+    async def call(wallet: "Wallet") -> "list[ChangeAnswer]":
+        filters = {"asset": asset, "account": account}
+        return await wallet.books.changes({k: v for k, v in filters.items() if v}, limit)
+
+    with telling(json):
+        found = reader.run(call, key=False)
+        if json:
+            import msgspec
+
+            show_json({"changes": [msgspec.to_builtins(each) for each in found]})
+        elif found:
+            show_table(COLUMNS, [row for each in found for row in _rows(each)])
+            typer.echo("`tallystick receipt show ACCOUNT ID` proves a change", err=True)
+        else:
+            typer.echo("nothing was changed since the founding", err=True)
+
+
+def _rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
+    """A row for each thing that it changed."""
+    who = f"{harmless(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
+    named = f"{change.account.account} {change.id}"
+    return [
+        (moment(change.time_ms)[:16], _what(each), _value(each, each.before), _value(each, each.after), each.from_height, who, named)
+        for each in change.decisions
+    ]  # fmt: skip
+
+
+def _what(each: "DecisionAnswer") -> str:
+    match each.kind:
+        case "limit":
+            rule = int((each.rule or "R0")[1:])
+            return f"{each.asset}, tier {each.tier}, {SPAN.get(rule, harmless(each.rule))}"
+        case "tier":
+            return f"tier of {'' if each.account is None else each.account}"
+        case "asset":
+            return f"new asset {harmless(each.asset)}, at most"
+    return f"{harmless(each.kind)} {harmless(each.role)}"
+
+
+def _value(each: "DecisionAnswer", value: str | None) -> str:
+    from tallystick.network.wire.money import format_amount
+
+    if value is None:
+        return "none"
+    if each.rule == f"R{FRAUD_SCORE}" and value.isdecimal():
+        return score_rule(int(value))
+    if each.exponent is None or not value.isdecimal():
+        return str(harmless(value))
+    whole, point, fraction = format_amount(int(value), each.exponent).partition(".")
+    return f"{int(whole):,}{point}{fraction}"

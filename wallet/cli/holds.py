@@ -1,0 +1,311 @@
+"""`tallystick waiting`: payments that wait for a person, and the decisions about them. `tallystick account limits` says what needs none.
+
+Not here: who may decide (the ledger says), what a case is proven by (`wallet._api.holds`).
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from tallystick.wallet.argument_checks import refusing
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import Holder, Json
+from tallystick.wallet.cli.outcome_output import (
+    finding_document,
+    finding_line,
+    score_document,
+    score_line,
+)
+from tallystick.wallet.cli.output import moment, show_json, show_pairs, telling
+from tallystick.wallet.cli.submission import Sending
+from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.account_limits import Limits
+    from tallystick.wallet.core.outcomes import Outcome, Reference
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
+
+app = typer.Typer(no_args_is_help=True, help="Payments that wait for a person.")
+
+ENDS_S: Final = 2.0
+"""A payment that is let go ends in the block of the decision: so long after it, every node knows."""
+
+NOT_KNOWN: Final = "The decision counts. What became of the payment is not known yet: `tallystick waiting list` shows if it still waits."
+
+Digest = Annotated[
+    str, typer.Argument(help="Which payment: its digest, as `waiting list` shows it.")
+]
+
+
+@app.command("list")
+@grouped
+def list_(*, holder: Holder, json: Json = False) -> None:
+    """What waits at one's own bank, oldest first, each proven by its receipt."""
+
+    async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
+        return await wallet.waiting(), wallet.terms
+
+    with telling(json):
+        found, terms = holder.run(call, key=not holder.account)
+        if json:
+            show_json({"waiting": [_document(each) for each in found]})
+            return
+        if not found:
+            typer.echo("nothing waits")
+        for each in found:
+            _show(each, terms)
+
+
+@app.command("let-go")
+@grouped
+def let_go(payment: Digest, *, sender: Sending) -> None:
+    """Let a payment go on. Above the amount that the bank has chosen, a second person has to do the same."""
+
+    then = ""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        nonlocal then
+        case = None if sender.json else await _listed(wallet, payment)
+        outcome = await wallet.let_go(payment, id=sender.id, timeout_s=sender.timeout_s)
+        if outcome and case is not None:
+            then = await _became(wallet, case)
+        return outcome
+
+    sender.send(call)
+    if then:
+        typer.echo(then)
+
+
+@app.command()
+@grouped
+def deny(payment: Digest, *, sender: Sending) -> None:
+    """Refuse a payment that waits. The payer has his money back at once."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.deny(payment, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+@app.command()
+@grouped
+def cancel(payment: Digest, *, sender: Sending) -> None:
+    """Take back one's own payment while it waits."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+@app.command()
+@grouped
+def appoint(
+    decider: Annotated[
+        list[str] | None,
+        typer.Argument(help="Accounts of this bank that decide, 40 hex digits each."),
+    ] = None,
+    two_above: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--two-above",
+            metavar="ASSET=AMOUNT",
+            help="Above this amount two people must let a payment go; once per asset.",
+        ),
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Name who decides beside the bank's root account, in the place of all who were named before."""
+    with telling(sender.json):
+        amounts = _amounts(two_above or [])
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.appoint(
+            decider or [], amounts, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@grouped
+def limits(*, holder: Holder, json: Json = False) -> None:
+    """How much an account may still send, and which rule says so, proven against the genesis file."""
+
+    async def call(wallet: "Wallet") -> "Limits":
+        return await wallet.limits()
+
+    with telling(json):
+        found = holder.run(call, key=not holder.account)
+        if json:
+            show_json(_limits_document(found))
+            return
+        for each in found.assets.values():
+            typer.secho(str(each), bold=True)
+            show_pairs(
+                {
+                    "balance": each.balance,
+                    "one payment": each.one_payment,
+                    "within 24 hours": each.in_24_hours and f"{each.sent} of {each.in_24_hours}",
+                    "more from": each.more_at_ms and moment(each.more_at_ms),
+                    "asks a person up to": each.asks_up_to,
+                }
+            )
+        typer.echo(f"as of block {found.height}, {moment(found.time_ms)}; tier {found.tier}")
+
+
+async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
+    """The payment's names, if the books list it. They may be down: the decision needs none of them."""
+    from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
+    from tallystick.wallet._api.holds import digest_from
+    from tallystick.wallet.core.outcomes import Reference
+
+    with refusing():
+        wanted = digest_from(digest)
+    with suppress(WalletError):
+        its = (await wallet.books.case(wanted)).payment
+        account, id_ = bytes.fromhex(its.payer.account), bytes.fromhex(its.id)
+        return Reference(AccountId(account), PaymentId(id_), wanted, BodyId(b""))
+    return None
+
+
+async def _became(wallet: "Wallet", payment: "Reference") -> str:
+    """What the decision has done: "settled" alone may be said of the first of two people, whose word pays nothing yet."""
+    from tallystick.wallet.core.outcomes import Interim
+
+    try:
+        end = await wallet.end_of(payment, timeout_s=ENDS_S)
+    except OutcomeUnknown:
+        with suppress(WalletError):
+            if isinstance(await wallet.resolve(payment), Interim):
+                return "The payment still waits: a second person has to let it go, too."
+        return NOT_KNOWN
+    except WalletError:
+        return NOT_KNOWN
+    return "The payment is settled." if end else f"The payment is not paid: {end}"
+
+
+def _amounts(given: list[str]) -> Mapping[str, str]:
+    from tallystick.network.wire.reason_codes import RejectReason
+
+    pairs = [text.partition("=") for text in given]
+    for asset, sign, amount in pairs:
+        if not (asset and sign and amount):
+            detail = "--two-above takes an asset and an amount, such as USD=10000.00"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+    amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
+    if len(amounts) < len(pairs):
+        raise NotSent(RejectReason.BAD_FIELD, "--two-above names an asset twice")
+    return amounts
+
+
+def _document(case: "WaitingPayment") -> dict[str, Any]:
+    payment, usual = case.payment, case.usual
+    return {
+        "digest": case.digest.hex(),
+        "payer": None if payment is None else payment.payer.hex(),
+        "payee": None if payment is None else payment.payee.hex(),
+        "amount": None if payment is None else str(payment.amount),
+        "asset": None if payment is None else payment.asset,
+        "id": case.outcome.reference.id.hex(),
+        "reference": case.reference,
+        "since_ms": case.since_ms,
+        "until_ms": case.until_ms,
+        "let_go_by": [account.hex() for account in case.let_go_by],
+        "findings": [
+            *({"rule": each.rule, "decision": each.decision} for each in case.outcome.findings),
+            *filter(None, [score_document(case.outcome.receipt)]),
+        ],
+        "usual": None
+        if usual is None
+        else {
+            "payments": usual.payments,
+            "days": usual.days,
+            "largest": str(usual.largest),
+            "typical": str(usual.typical),
+            "to_this_payee": usual.to_this_payee,
+        },
+        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+    }
+
+
+def _activity(sent: "PayerActivity") -> dict[str, Any]:
+    fields = asdict(sent).items()
+    return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
+
+
+def _activity_text(sent: "PayerActivity") -> str:
+    parts = []
+    if sent.payments:
+        count = f"the newest {sent.payments}" if sent.is_partial else sent.payments
+        parts.append(
+            f"{count} settled ({sent.total} {sent.asset}), {sent.to_this_payee} of them to this"
+            f" payee ({sent.to_this_payee_total} {sent.asset})"
+        )
+    if sent.held:
+        parts.append(f"{sent.held} more held ({sent.held_total} {sent.asset})")
+    return "; ".join(parts)
+
+
+def _show(case: "WaitingPayment", terms: "Terms") -> None:
+    payment, usual = case.payment, case.usual
+    if payment is not None:
+        typer.secho(f"{payment.amount} {payment.asset}", bold=True)
+    show_pairs(
+        {
+            "digest": case.digest.hex(),
+            "payer": None if payment is None else payment.payer.hex(),
+            "payee": None if payment is None else payment.payee.hex(),
+            "reference": case.reference or None,
+            "since": moment(case.since_ms),
+            "until": f"{moment(case.until_ms)}, then the money is free again",
+            "agreed": ", ".join(account.hex() for account in case.let_go_by) or None,
+            "usually": None if usual is None else _usually(case),
+            "sent since": "; ".join(map(_activity_text, case.since_held or ())) or None,
+        }
+    )
+    asset = "" if payment is None else payment.asset
+    for each in case.outcome.findings:
+        if each.decision != "ALLOW":  # what it says is left supposes that this payment counts
+            typer.echo(finding_line(finding_document(each, terms, asset), asset))
+    if found := score_document(case.outcome.receipt):
+        typer.echo(score_line(found))
+
+
+def _usually(case: "WaitingPayment") -> str:
+    usual = case.usual
+    if usual is None or not usual.payments:
+        return "nothing sent in the 30 days before this payment"
+    many = f"{usual.payments} payments in {usual.days} days, typically {usual.typical}"
+    return f"{many}, at most {usual.largest}; {usual.to_this_payee} to this payee"
+
+
+def _limits_document(found: "Limits") -> dict[str, Any]:
+    def text(amount: object) -> str | None:
+        return None if amount is None else str(amount)
+
+    return {
+        "account": found.account.hex(),
+        "tier": found.tier,
+        "height": found.height,
+        "time_ms": found.time_ms,
+        "assets": {
+            code: {
+                "next_payment": str(each.next_payment),
+                "bound": each.bound.value,
+                "balance": str(each.balance),
+                "one_payment": text(each.one_payment),
+                "in_24_hours": text(each.in_24_hours),
+                "sent": str(each.sent),
+                "asks_up_to": text(each.asks_up_to),
+                "more_at_ms": each.more_at_ms,
+            }
+            for code, each in found.assets.items()
+        },
+    }

@@ -1,0 +1,37 @@
+"""`tallystick receipt verify` of a message with its proof: each check, and which payment the message was for."""
+
+import typer
+
+from tallystick.network.iso20022.message_proof import proof_from_bytes, verify_message
+from tallystick.network.proofs.payment_details import Expected
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.wallet.cli.output import harmless, show_json, show_pairs
+from tallystick.wallet.cli.verification_output import check_documents, show_checks
+
+
+def verify_saved_message(content: bytes, verifier: Verifier, expected: Expected, json: bool) -> int:
+    """Print the verdict; the exit code. `Refused` for what cannot be read."""
+    proof = proof_from_bytes(content)
+    verdict = verifier.expected(verify_message(verifier, proof), expected)
+    document = proof.document.decode()
+    payment = verdict.payment
+    if json:
+        said = {"verified": verdict.ok, "checks": check_documents(verdict.checks)}
+        about = {} if payment is None else {"id": payment.id.hex(), "message": document}
+        show_json(said | about)
+        return verdict.exit_code
+    show_checks(verdict.checks)
+    if payment is None:
+        typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
+        return verdict.exit_code
+    typer.secho("VERIFIED: this message is the payment's", fg="green", bold=True)
+    show_pairs(
+        {
+            "payment": payment.id.hex(),
+            "paid": f"{payment.amount} {payment.asset}",
+            "payer": payment.payer.hex(),
+            "payee": payment.payee.hex(),
+        }
+    )
+    typer.echo(harmless(document))
+    return verdict.exit_code

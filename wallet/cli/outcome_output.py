@@ -1,0 +1,251 @@
+"""What a command prints of a transaction's outcome, and which exit code it has."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import typer
+
+from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.governance_records import SCORE_MAX
+from tallystick.network.proofs.receipts import Receipt, Receipt2
+from tallystick.network.wire.reason_codes import BY_CODE
+from tallystick.network.wire.transactions import Change, Decide, MovesMoney, Ruling
+from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.cli.output import (
+    DONE,
+    NO,
+    NOT_FINAL,
+    harmless,
+    moment,
+    show_json,
+    show_pairs,
+)
+from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.core.account_limits import Bound
+from tallystick.wallet.core.change_description import FRAUD_SCORE, SPAN, Names, score, sentences_of
+from tallystick.wallet.core.outcomes import (
+    Accepted,
+    Expired,
+    Interim,
+    Outcome,
+    Pending,
+    ReceiptOutcome,
+    Received,
+    Rejected,
+    RuleFinding,
+    Settled,
+)
+from tallystick.wallet.core.tx_builder import Terms, uetr_of
+from tallystick.wallet.errors import HINTS
+
+OLD_HINT: Final = (
+    "This is what became of an earlier try, and nothing was sent now. An id counts once: mend the cause, then run the command with a new --id,"
+    " or without one."
+)
+
+
+def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
+    """An outcome as JSON: names, where it stands, and what the rules found (amounts as decimal text)."""
+    reference = outcome.reference
+    document: dict[str, Any] = {
+        "outcome": type(outcome).__name__.lower(),
+        "account": reference.account.hex(),
+        "id": reference.id.hex(),
+        "uetr": uetr_of(reference.id),
+        "digest": reference.digest.hex(),
+    }
+    match outcome:
+        case Settled() | Rejected() | Expired() | Interim():
+            if outcome.receipt is not None:
+                document |= payment_document(outcome.receipt.transaction, terms)
+            document |= _place(outcome)
+            asset = document.get("asset", "")
+            match outcome:
+                case Settled():
+                    document["settled_before"] = outcome.settled_before
+                case Rejected():
+                    document["rejected_before"] = outcome.rejected_before
+                case Expired():
+                    document["expired_before"] = outcome.expired_before
+            document["findings"] = [
+                finding_document(each, terms, asset) for each in outcome.findings
+            ]
+            if found := score_document(outcome.receipt):
+                document["fraud_score"] = found
+        case Accepted():
+            document["holders"] = list(outcome.holders)
+        case Received():
+            document["node"] = outcome.node
+        case Pending():
+            document["state"] = outcome.state
+    if outcome.request_id:
+        document["request_id"] = outcome.request_id
+    return document
+
+
+def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
+    """Who pays how much to whom: a proof that verifies may be of another payment than its reader thinks."""
+    if (kind := later_kind(raw)) is not None:
+        return {"unknown_kind": kind}
+    signed = decode(raw)
+    document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
+    if isinstance(signed, Change):
+        said = list(sentences_of(signed, terms, Names(None)))
+        return document | {
+            "changes": said,
+            "signed_by": [each.key.hex() for each in signed.witnesses],
+        }
+    if isinstance(signed, Decide):
+        return document | {
+            "decides": Ruling(signed.verdict).name.lower().replace("_", "-"),
+            "payment": signed.payment.hex(),
+            "creditor": signed.creditor.hex(),
+            "amount": terms.text(signed.amount_minor, signed.asset),
+            "asset": signed.asset,
+        }
+    if not isinstance(signed, MovesMoney):
+        return document
+    return document | {
+        "creditor": signed.creditor.hex(),
+        "payer": signed.account.hex(),
+        "payee": signed.creditor.hex(),
+        "amount": terms.text(signed.amount_minor, signed.asset),
+        "asset": signed.asset,
+    }
+
+
+def _place(outcome: ReceiptOutcome) -> dict[str, Any]:
+    place: dict[str, Any] = {}
+    if outcome.receipt is not None:
+        header = outcome.receipt.block.header
+        place = {"height": header.height, "time_ms": header.time_ms}
+    if isinstance(outcome, Rejected | Expired):
+        place |= {"reason": outcome.reason.code, "detail": outcome.reason.sentence}
+    match outcome:
+        case Interim(state=state, reason=reason):
+            place |= {"state": state, "reason": reason.code, "detail": reason.sentence}
+        case Settled() if outcome.opened is not None:
+            place["opened"] = outcome.opened.hex()
+        case Expired() if outcome.absence is not None:
+            header = outcome.absence.proof.block.header
+            place |= {"absent": True, "height": header.height, "time_ms": header.time_ms}
+        case Expired() if outcome.evidence is not None:
+            evidence = outcome.evidence
+            place |= {
+                "certified_time_ms": evidence.certified_time_ms,
+                "nodes": list(evidence.nodes),
+            }
+        case _:
+            pass
+    return place
+
+
+def finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str, Any]:
+    """What a rule saw and decided, as JSON, with amounts as decimal text."""
+    return {
+        "rule": finding.rule,
+        "version": finding.version,
+        "decision": finding.decision,
+        "observed": terms.text(finding.observed_minor, asset),
+        "threshold": terms.text(finding.threshold_minor, asset),
+        "headroom": terms.text(finding.headroom_minor, asset),
+    }
+
+
+def exit_of(outcome: Outcome) -> int:
+    match outcome:
+        case Settled():
+            return DONE
+        case Rejected() | Expired():
+            return NO
+        case _:
+            return NOT_FINAL
+
+
+def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
+    """Print an outcome, and leave with its code unless it settled."""
+    document = outcome_document(outcome, terms)
+    if json:
+        show_json(document)
+    else:
+        _say(document)
+    if exit_of(outcome) != DONE:
+        raise typer.Exit(exit_of(outcome))
+
+
+def _say(document: dict[str, Any]) -> None:
+    colour = {"settled": "green", "rejected": "red", "expired": "red"}.get(
+        document["outcome"], "yellow"
+    )
+    reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
+    said = document["outcome"]
+    if document.get("settled_before") and HANDOVER.again:
+        done = "paid" if "payer" in document else "done"
+        said = f"already {done}, in block {document['height']}; nothing was {done} now"
+    old = HANDOVER.again and (document.get("rejected_before") or document.get("expired_before"))
+    if old:
+        said = f"already {said}, in block {document['height']}"
+    typer.secho(f"{said}{reason}", fg=colour, bold=True)
+    show_details(document)
+    if old:
+        typer.echo(f"hint:  {OLD_HINT}", err=True)
+        return
+    if "reason" in document and (hint := HINTS.get(BY_CODE[document["reason"]])):
+        typer.echo(f"hint:  {hint}", err=True)
+
+
+def show_details(document: dict[str, Any]) -> None:
+    """Which payment it is, where it stands, and what the rules found."""
+    height, asset = document.get("height"), document.get("asset", "")
+    show_pairs(
+        {
+            "opened": document.get("opened"),
+            "decides": document.get("decides"),
+            "amount": f"{document['amount']} {asset}" if asset else None,
+            "creditor": document.get("creditor"),
+            "payer" if "payer" in document else "account": document["account"],
+            "id": document["uetr"] or document["id"],
+            "digest": document["digest"] if document["outcome"] == "expired" else None,
+            "block": None if height is None else f"{height} at {moment(document['time_ms'])}",
+            "holders": ", ".join(map(str, document.get("holders", ()))),
+            "held by": document.get("node"),
+            "state": document.get("state"),
+            "signed by": ", ".join(document.get("signed_by", ())) or None,
+        }
+    )
+    for sentence in document.get("changes", ()):
+        typer.echo(harmless(sentence))
+    for finding in document.get("findings", ()):
+        typer.echo(finding_line(finding, asset))
+    if "fraud_score" in document:
+        typer.echo(score_line(document["fraud_score"]))
+
+
+def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
+    """Return what rule R28 saw and decided, as JSON. None if it did not run, or if the receipt has no findings: nodes give a customer none."""
+    shown = receipt.findings if isinstance(receipt, Receipt2) else None
+    for each in () if shown is None else shown.findings:
+        if each.rule == FRAUD_SCORE:
+            return {
+                "rule": f"R{FRAUD_SCORE}",
+                "decision": DECISIONS[each.outcome],
+                "score": None if each.observed > SCORE_MAX else score(each.observed),
+                "high_from": score(each.threshold),
+            }
+    return None
+
+
+def score_line(found: Mapping[str, Any]) -> str:
+    """Return a `score_document` in words: `R28 HOLD    a fraud score of 85.5 %; 80 % or more is high`."""
+    saw = f"a fraud score of {found['score']}" if found["score"] else "no fraud score"
+    return f"{found['rule']} {found['decision']:6}  {saw}; {found['high_from']} or more is high"
+
+
+def finding_line(finding: Mapping[str, Any], asset: str) -> str:
+    """What a rule saw, in words: `R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 may still leave`."""
+    rule = finding["rule"]
+    about = SPAN.get(int(rule[1:]), f"by version {finding['version']} of this rule")
+    saw = f"{finding['observed']} {asset} {about}; the limit is {finding['threshold']}"
+    # Of a limit for one payment nothing is used up.
+    left = f", and {finding['headroom']} may still leave" if rule == Bound.ROLLING.value else ""
+    return f"{rule} {finding['decision']:6}  {saw}{left}"

@@ -1,0 +1,1 @@
+"""Implements `tallystick pay --file`: validation, journal, submission and results."""

@@ -1,0 +1,356 @@
+"""`tallystick pay --file`: checks and signs all payments of a file, writes them to the journal, sends them, and writes the results.
+
+Nothing is sent while a line is bad, unless bad lines are to be skipped. The command can be run again at any time: it reports what was
+paid and pays the rest. A line's first bytes are sent again until they are final; only if they provably can never settle, the line is
+signed anew, under the same id.
+
+Not here: what a file may look like (`wallet.core.payment_file`), lines whose id was used before (`payment_file.loader`), the results file
+(`payment_file.results`), the dry run's output (`payment_file.dry_run`).
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+import typer
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.cli.outcome_output import exit_of
+from tallystick.wallet.cli.output import (
+    DONE,
+    NO,
+    NOT_FINAL,
+    REFUSED,
+    UNREACHABLE,
+    UNTRUSTED,
+    USAGE,
+    exit_code_of,
+    harmless,
+    is_somebody_there,
+    show_json,
+    telling,
+)
+from tallystick.wallet.cli.payment_file.duplicate_detection import remember
+from tallystick.wallet.cli.payment_file.journal import Journal
+from tallystick.wallet.cli.payment_file.lines import holdable_payment_of, key_of, transfer_of
+from tallystick.wallet.cli.payment_file.loader import Desk, with_faults
+from tallystick.wallet.cli.payment_file.options import FileJob
+from tallystick.wallet.cli.payment_file.results import (
+    SHOWN_MAX,
+    End,
+    result_row,
+    show_summary,
+    write_receipts,
+    write_results,
+)
+from tallystick.wallet.cli.reference_upload import note_references
+from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
+from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
+from tallystick.wallet.core.retry_ids import sent_as
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.transport.network_file import read_bounded
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.ids import AccountId, PaymentId
+    from tallystick.wallet.client import Wallet
+
+AGAIN = "Run the same command again: it goes on, and pays nothing twice."
+
+LOOKUPS = 16
+"""Receipts looked up at once."""
+
+
+def pay_file(who: Who, job: FileJob, json: bool) -> None:
+    """The whole command. Leaves with an exit code, see the package."""
+    with telling(json):
+        HANDOVER.again = AGAIN
+        content = read_bounded(job.file, FILE_BYTES_MAX)
+        wallet = who.wallet(key=True)
+        desk = Desk(who, job, wallet, Journal.open(job.journal, wallet.digester))
+        payments = desk.read(content, wallet.own_account)
+        _stop_at_faults(job, payments, json)
+        payments = desk.only_rejected(payments) if job.pay_rejected else desk.ask(payments)
+        _stop_at_faults(job, payments, json)
+        payments = with_faults(payments, desk.others)
+        desk.directory.check_seen(job.payees, json)
+        if desk.repeats and not json and is_somebody_there():
+            _ask_whether_new()
+        job.check_paths()
+        course = _run(desk, payments.lines, json)
+        ends = course.ends(payments.lines)
+        exit_code = NOT_FINAL if course.interrupted else _exit_code(ends)
+        HANDOVER.end(exit_code)
+        desk.note_settled(ends)
+        rows = [
+            result_row(line, end, wallet.terms)
+            for line, end in zip(payments.lines, ends, strict=True)
+        ]
+        written = write_results(job, payments, rows)
+        if job.receipts is not None:
+            write_receipts(job.receipts, ends)
+        show_summary(job, payments, rows, json, written)
+        if course.interrupted:
+            _say_what_stands(rows)
+    raise typer.Exit(exit_code)
+
+
+def preview_file(who: Who, job: FileJob, json: bool) -> None:
+    """`--dry-run`: the same checks, and then what would be paid. Signs, sends and writes nothing."""
+    from tallystick.wallet.cli.payment_file.dry_run import payer_without_key, show_preview
+
+    with telling(json):
+        content = read_bounded(job.file, FILE_BYTES_MAX)
+        wallet = who.wallet(key=False)
+        desk = Desk(who, job, wallet, Journal.open(job.journal, wallet.digester))
+        payments = desk.read(content, payer_without_key(who, wallet))
+        _stop_at_faults(job, payments, json)
+        try:
+            payments = desk.only_rejected(payments) if job.pay_rejected else desk.ask(payments)
+        except WalletError as nobody:
+            if job.pay_rejected:
+                raise
+            told = f"it is not known whether some of these were paid from another computer: {nobody.sentence}"
+            payments = replace(payments, remarks=(*payments.remarks, told))
+        _stop_at_faults(job, payments, json)
+        payments = with_faults(payments, desk.others)
+        signed = [desk.earlier(line) for line in payments.lines]
+        ends = [desk.ends.get(key_of(line)) for line in payments.lines]
+        show_preview(payments, signed, desk.settled, ends, wallet.terms, json, desk.directory)
+
+
+@dataclass(slots=True)
+class _Course:
+    """How far a run has come, so that an interrupted one can report it."""
+
+    sent: dict[int, Signed] = field(default_factory=dict)
+    """By a line's position: what may have been handed over."""
+    ended: dict[int, End] = field(default_factory=dict)
+    interrupted: bool = False
+
+    def ends(self, lines: Sequence[Line]) -> list[End]:
+        """One end for each line. An interrupted one has none yet, and an id that is taken may be so by the same payment."""
+        return [self._end(position) for position in range(len(lines))]
+
+    def named(self, lines: Sequence[Line]) -> "list[tuple[AccountId, PaymentId, str]]":
+        """Which payment has which reference: of all lines that were ever sent, for whoever began the list may not have come to tell the books."""
+        found = []
+        for position, line in enumerate(lines):
+            its = getattr(self.ended.get(position), "reference", None)
+            if its is None and position in self.sent:
+                its = self.sent[position].reference
+            if its is not None:
+                found.append((its.account, its.id, sent_as(line, its.id).id_text))
+        return found
+
+    def _end(self, position: int) -> End:
+        end = self.ended.get(position)
+        if end is not None and not (self.interrupted and _is_taken(end)):
+            return end
+        if position not in self.sent:
+            return WalletError("Interrupted: not sent", hint="Run the same command again.")
+        return OutcomeUnknown("Interrupted: not known yet", self.sent[position].reference)
+
+
+def _run(desk: Desk, lines: Sequence[Line], json: bool) -> _Course:
+    """Pay. If something may have been sent, Ctrl-C ends the run early; before that, `KeyboardInterrupt` is raised."""
+    import asyncio
+
+    course = _Course()
+
+    async def submit() -> None:
+        async with desk.wallet as wallet:
+            await wallet.reader.greet()  # before anything is signed
+            with _progress(len(lines), json) as advance:
+                await _submit(desk, lines, course, advance)
+            await note_references(wallet, course.named(lines))
+
+    try:
+        asyncio.run(submit())
+    except KeyboardInterrupt:
+        if not course.sent:
+            raise
+        course.interrupted = True
+    return course
+
+
+async def _submit(
+    desk: Desk,
+    lines: Sequence[Line],
+    course: _Course,
+    advance: Callable[[int], None],
+) -> None:
+    """What was signed before goes first, as the same bytes; what provably never settled is signed anew with the rest."""
+    wallet, now_ms = desk.wallet, desk.asked_ms or desk.wallet.now_ms()
+    course.ended |= {
+        n: end for n, line in enumerate(lines) if (end := desk.ends.get(key_of(line))) is not None
+    }
+    before = {n: signed for n, line in enumerate(lines) if (signed := desk.earlier(line))}
+    overdue = {n: signed for n, signed in before.items() if signed.valid_until_ms < now_ms}
+
+    async def hand_over(many: Mapping[int, Signed], done: int) -> None:
+        places = list(many)
+        course.sent |= many
+
+        def ended(position: int, end: End) -> None:
+            if isinstance(end, Settled) and end.reference.digest in desk.settled:
+                end = replace(end, settled_before=True)
+            course.ended[places[position]] = end
+
+        found = await wallet.submit_many(
+            list(many.values()),
+            sent_before=frozenset(place for place, n in enumerate(places) if n in before),
+            timeout_s=desk.job.timeout_s,
+            progress=lambda count: advance(done + count),
+            ended=ended,
+            wait="ordered",
+        )
+        for position, end in enumerate(found):  # those without an end as well
+            ended(position, end)
+
+    if overdue:
+        await hand_over(overdue, 0)
+        for n in overdue:
+            if _never_settles(course.ended[n]):
+                del course.ended[n], before[n]
+    for n, line in enumerate(lines):
+        if n not in before and 0 < line.settle_by_ms < now_ms:
+            sentence = "not sent: settle_by has passed"
+            course.ended[n] = NotTaken(RejectReason.SETTLE_BY_PASSED, sentence)
+    valid_for_ms = None if desk.job.valid_for_s is None else desk.job.valid_for_s * 1_000
+    left = [n for n in range(len(lines)) if n not in course.ended]
+    draft = holdable_payment_of if desk.job.may_wait else transfer_of
+    due = {
+        n: before.get(n) or wallet.sign(draft(wallet, lines[n], now_ms, valid_for_ms)) for n in left
+    }
+    new = [n for n in left if desk.journal.signed.get(key_of(lines[n])) is not due[n]]
+    names = {key_of(lines[n]): lines[n].id_text for n in new}
+    desk.journal.note([due[n] for n in new], names)
+    remember(desk.journal.path, desk.who.folder)
+    await hand_over(due, len(lines) - len(left))
+    taken = [n for n, end in course.ended.items() if _is_taken(end)]
+    firsts = await _first_outcomes(
+        wallet, [lines[n] for n in taken], [course.ended[n] for n in taken]
+    )
+    course.ended |= dict(zip(taken, firsts, strict=True))
+    course.ended |= await _paid_again(wallet, lines, course.ended)
+
+
+async def _paid_again(
+    wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, End]
+) -> dict[int, End]:
+    """For lines that were rejected before this run: the outcome under a later id, if they were paid again. By position."""
+    from tallystick.wallet.cli.payment_file.retry_rejected import rejected_lines
+
+    places = {lines[n].number: n for n, end in ends.items() if _was_rejected_before(end)}
+    if not places:
+        return {}
+    again = await rejected_lines(wallet, [lines[n] for n in places.values()])
+    known = {places[line.number]: again.ends.get(key_of(line)) for line in again.lines}
+    return {n: end for n, end in known.items() if end is not None}
+
+
+def _was_rejected_before(end: End) -> bool:
+    """It was ordered in an earlier run, and its id is used up."""
+    if isinstance(end, Rejected):
+        return end.rejected_before and end.reason is not RejectReason.ID_TAKEN
+    return isinstance(end, Expired) and end.expired_before
+
+
+async def _first_outcomes(
+    wallet: "Wallet", lines: Sequence[Line], ends: Sequence[End]
+) -> list[End]:
+    """For lines whose id was used by the same payment (its journal is lost, or two runs met): that payment's outcome."""
+    import asyncio
+
+    gate = asyncio.Semaphore(LOOKUPS)
+
+    async def first(line: Line, end: End) -> End:
+        async with gate:
+            try:
+                return await wallet.first_outcome(transfer_of(wallet, line), end)
+            except OutcomeUnknown as waits:
+                return waits
+
+    return await asyncio.gather(*map(first, lines, ends))
+
+
+def _is_taken(end: End | None) -> bool:
+    """Another transaction has the id; perhaps it is the same payment."""
+    return isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN
+
+
+def _never_settles(end: End) -> bool:
+    """Signing anew under the same id is safe: it was never ordered, and provably never will be."""
+    return isinstance(end, Expired) and end.receipt is None
+
+
+def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
+    """Tell them and leave, unless the good lines are to be paid all the same."""
+    faults = payments.faults
+    if not faults or (job.skip_bad and payments.lines):
+        return
+    others = ", or say --skip-bad to pay the others" if payments.lines else ""
+    advice = f"Correct the lines{others}." if faults[0].line else ""
+    if json:
+        shown = [
+            {"line": each.line, "column": each.column or None, "position": each.position or None, "sentence": each.sentence} | ({"cell": each.cell} if each.cell else {})
+            for each in faults
+        ]  # fmt: skip
+        error = {
+            "code": "BAD_FILE",
+            "sentence": f"{job.file}: {len(faults)} fault{'s' * (len(faults) != 1)}; nothing was sent",
+            "hint": advice or "See the faults.",
+        }
+        show_json({"error": error, "faults": shown})
+        raise typer.Exit(USAGE)
+    for fault in faults[:SHOWN_MAX]:
+        typer.secho(harmless(f"{job.file}: {fault}"), fg="red", err=True)
+    if len(faults) > SHOWN_MAX:
+        typer.echo(f"… and {len(faults) - SHOWN_MAX} more; --json lists all", err=True)
+    typer.echo(f"Nothing was sent. {advice}".strip(), err=True)
+    raise typer.Exit(USAGE)
+
+
+def _ask_whether_new() -> None:
+    """A person can tell; a program that uses its ids again was warned."""
+    if not typer.confirm("Are these new payments?", err=True):
+        typer.echo("Nothing was sent. Leave out what is paid already.", err=True)
+        raise typer.Exit(USAGE)
+
+
+def _say_what_stands(rows: Sequence[Mapping[str, object]]) -> None:
+    counts = Counter(
+        "not known yet" if row["outcome"] == "unknown" else row["outcome"] for row in rows
+    )
+    stands = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
+    typer.secho(f"Interrupted. Of {len(rows)} payments: {stands}.", fg="yellow", err=True)
+    typer.echo(AGAIN, err=True)
+
+
+def _exit_code(ends: Sequence[End]) -> int:
+    """Of the gravest end: unknown before untrusted, unreachable, refused and rejected."""
+    codes = {exit_code_of(end) if isinstance(end, WalletError) else exit_of(end) for end in ends}
+    order = (NOT_FINAL, UNTRUSTED, UNREACHABLE, REFUSED, USAGE, NO)
+    return next((code for code in order if code in codes), DONE)
+
+
+@contextmanager
+def _progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
+    """A progress bar on standard error, if somebody looks at it."""
+    from rich.console import Console
+
+    console = Console(stderr=True)
+    if json or not console.is_terminal:
+        yield lambda done: None
+        return
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+    columns = (TextColumn("paying"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=console) as progress:
+        task = progress.add_task("pay", total=total)
+        yield lambda done: progress.update(task, completed=done)

@@ -1,0 +1,179 @@
+"""`pay --file --dry-run`: what would be paid, by the file and its journal alone. Nothing is signed, sent or written, and no key is opened."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from tallystick.wallet.cli.output import harmless, show_json, show_table
+from tallystick.wallet.cli.payment_file.payee_lookup import Directory
+from tallystick.wallet.cli.payment_file.results import SHOWN_MAX, End, payment_row
+from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.payment_file import Line, PaymentFile
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.client import Wallet
+
+NEW, PAID, SENT, REJECTED = "new", "already paid", "sent before", "rejected before"
+"""States of a line. What was sent before, and is not known to be paid, is asked after by the next run, and never paid twice."""
+
+
+def payer_without_key(who: Who, wallet: "Wallet") -> "AccountId | None":
+    """Whose account pays, as far as that can be told while the keystore stays closed: by its address, or by the name after --as."""
+    from tallystick.wallet.errors import BadKeystore
+    from tallystick.wallet.keys import keystore
+
+    if wallet.own_account is not None:
+        return wallet.own_account
+    path = who.keystore
+    if path is None and who.name:
+        path = who.folder / "wallets" / f"{who.name}.keystore.json"
+    try:
+        address = keystore.address_of(keystore.load(path)) if path else ""
+    except BadKeystore:
+        address = ""
+    for participant in wallet.network.genesis.participants:
+        fits = (
+            address in map(_address, participant.keys) if address else participant.name == who.name
+        )
+        if fits:
+            return wallet.terms.root_account(participant.id)
+    return None
+
+
+def _address(key: bytes) -> str:
+    """The Ethereum address of a public key, which is what a keystore tells without its password."""
+    from coincurve import PublicKey
+    from sha3 import keccak_256
+
+    return keccak_256(PublicKey(key).format(compressed=False)[1:]).digest()[-20:].hex()
+
+
+def show_preview(
+    payments: PaymentFile,
+    signed: Sequence[Signed | None],
+    settled: Mapping[bytes, int],
+    ends: Sequence[End | None],
+    terms: Terms,
+    json: bool,
+    directory: Directory,
+) -> None:
+    """Every payment with its state, and totals of what would be paid now. `signed`: what was signed for each line before; `settled`: in
+    which blocks such bytes are known to be, by digest; `ends`: what the network says of each line; `directory`: whom the file means by names."""
+    rows = [
+        payment_row(line, terms)
+        | _named(line)
+        | (_state(before, settled) if end is None else _state_of(end))
+        for line, before, end in zip(payments.lines, signed, ends, strict=True)
+    ]
+    due = [line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW]
+    totals = _totals(due, terms)
+    counts = {
+        state: sum(row["state"] == state for row in rows) for state in (NEW, PAID, SENT, REJECTED)
+    }
+    payees = len({line.creditor for line in due})
+    if json:
+        skipped = [{"line": each.line, "sentence": str(each)} for each in payments.faults]
+        show_json(
+            {
+                "dry_run": True,
+                "payments": counts[NEW],
+                "payees": payees,
+                "totals": totals,
+                "already_paid": counts[PAID],
+                "sent_before": counts[SENT],
+                "rejected_before": counts[REJECTED],
+                "skipped": skipped,
+                "warnings": payments.remarks,
+                "lines": rows,
+                "named_payees": directory.rows,
+                "payees_code": directory.code,
+            }
+        )
+        return
+    _show_rows([row for row in rows if row["state"] == NEW], ("line", "id", "payee", "amount"))
+    typer.echo(f"To pay: {_number(counts[NEW], 'payment')} to {_number(payees, 'payee')}")
+    for total in totals:
+        typer.echo(
+            f"  {total['amount']} {total['asset']} in {_number(total['payments'], 'payment')}"
+        )
+    typer.echo()
+    if len(due) < len(rows):
+        earlier = [row for row in rows if row["state"] != NEW]
+        _show_rows(earlier, ("line", "id", "amount", "state"))
+    if directory.rows:
+        typer.echo("Payees from your bank's directory:")
+        directory.show()
+        typer.echo(f"\nIf these are the payees whom you mean, pay with --payees {directory.code}")
+    if counts[SENT]:
+        typer.echo("The next run asks what became of those sent before, and pays nothing twice.")
+    if counts[REJECTED]:
+        typer.echo("What was rejected before is paid under new ids by --pay-rejected.")
+    for fault in payments.faults[:SHOWN_MAX]:
+        typer.secho(f"would be skipped: {harmless(fault)}", fg="yellow", err=True)
+    typer.echo("This was a dry run: nothing was signed or sent.")
+
+
+def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
+    if not rows:
+        return
+    said = [
+        row
+        | {
+            "amount": f"{row['amount']} {row['asset']}",
+            "state": _said(row),
+            "payee": row.get("payee_name", row["payee"]),
+        }
+        for row in rows
+    ]
+    show_table(columns, [[row[name] for name in columns] for row in said[:SHOWN_MAX]])
+    if len(rows) > SHOWN_MAX:
+        typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
+    typer.echo()
+
+
+def _named(line: Line) -> dict[str, str]:
+    """By what the file names the payee, if not by his account."""
+    return {"payee_name": line.payee} if line.payee else {}
+
+
+def _state(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:
+    if signed is None:
+        return {"state": NEW}
+    height = settled.get(signed.reference.digest)
+    return {"state": SENT} if height is None else {"state": PAID, "height": height}
+
+
+def _state_of(end: End) -> dict[str, Any]:
+    if isinstance(end, Settled):
+        return {"state": PAID, "height": end.height}
+    return {"state": SENT if isinstance(end, WalletError) else REJECTED}
+
+
+def _said(row: dict[str, Any]) -> str:
+    return f"{row['state']}, in block {row['height']}" if "height" in row else row["state"]
+
+
+def _totals(lines: Sequence[Line], terms: Terms) -> list[dict[str, Any]]:
+    by_asset: dict[str, list[Line]] = defaultdict(list)
+    for line in lines:
+        by_asset[line.asset].append(line)
+    return [
+        {
+            "asset": asset,
+            "amount": terms.text(sum(each.amount_minor for each in many), asset),
+            "payments": len(many),
+            "payees": len({each.creditor for each in many}),
+        }
+        for asset, many in sorted(by_asset.items())
+    ]
+
+
+def _number(count: int, of_what: str) -> str:
+    return f"{count} {of_what}{'s' * (count != 1)}"

@@ -1,0 +1,259 @@
+"""Finds payments of a file that were sent before but look new: a spreadsheet has changed their ids, or the file was renamed,
+copied or moved away from its journal.
+
+Decided here: which journals are asked, and which lines may not be new. A payment counts as the same if
+payer, receiver, amount, asset and settle_by are. Two such payments in one file are two payments.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import product
+from pathlib import Path
+from typing import Final
+
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions import Payment, Transfer
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX, Journal, Key, look_into
+from tallystick.wallet.cli.payment_file.options import JOURNAL, RESULTS
+from tallystick.wallet.cli.payment_file.results import rows_in
+from tallystick.wallet.core.payment_file import Line
+from tallystick.wallet.core.reformatted_ids import former_spellings, is_respelled, marks_of
+from tallystick.wallet.core.signed_transaction import Signed, unseal
+from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import read_bounded
+
+JOURNALS_MAX: Final = 200
+"""Asked for one file: the newest ones of its folder, and the last ones that the network's folder knows of."""
+
+LINES_NAMED_MAX: Final = 10
+"""In a warning."""
+
+LIST: Final = "payment-journals.txt"
+"""In the network's folder: a path a line, of every journal that was begun with it."""
+
+_WAYS_ON: Final = "write that id again, or say --new-payments if this is a new payment"
+
+Intent = tuple[bytes, bytes, str, int, int]
+"""Payer, receiver, asset, amount in minor units, settle_by."""
+ANY_TIME: Final = -1
+"""The settle_by of a payment that may be held: its signed bytes have no such field."""
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """The payment that has an id already."""
+
+    payment: Transfer | Payment
+    height: int | None
+    """The block in which it settled, as far as its journal says."""
+
+
+@dataclass(frozen=True, slots=True)
+class Recognised:
+    """What other journals say about a file's lines."""
+
+    moved: dict[Key, Signed] = field(default_factory=dict)
+    """Sent before from another file under the same id, and the ledger still knows the id: it is the same payment."""
+    settled: dict[bytes, int] = field(default_factory=dict)
+    """Blocks of these, by digest, as far as the other journal says."""
+    doubts: dict[int, str] = field(default_factory=dict)
+    """By line number: the id that the payment had before, and what to do."""
+    taken: dict[Key, Taken] = field(default_factory=dict)
+    """Another file had another payment under this id, and the ledger still knows the id: it would reject this one."""
+    repeated: dict[int, Path] = field(default_factory=dict)
+    """By line number: the journal of another file with the same payment under the same id, sent so long ago that the ledger may have
+    forgotten the id. It may be that file once more, or the next month's."""
+
+    @property
+    def warning(self) -> str:
+        """What to say of the repeated ones; empty if there are none."""
+        if not self.repeated:
+            return ""
+        journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
+        lines = ", ".join(map(str, list(self.repeated)[:LINES_NAMED_MAX]))
+        more = ", …" if len(self.repeated) > LINES_NAMED_MAX else ""
+        return f"{len(self.repeated)} of these payments were sent before under the same ids, from another file (see {journals}): line {lines}{more}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Earlier:
+    raw: bytes
+    payment: Transfer | Payment
+    name: str
+    """The id as the other file wrote it; empty if nobody knows any more."""
+    journal: Path
+    settled: Mapping[bytes, int]
+    """What that journal says of blocks, by digest."""
+
+    @property
+    def key(self) -> Key:
+        return self.payment.account, self.payment.id
+
+    @property
+    def intent(self) -> Intent:
+        said = self.payment
+        settle_by_ms = said.settle_by_ms if isinstance(said, Transfer) else ANY_TIME
+        return said.account, said.creditor, said.asset, said.amount_minor, settle_by_ms
+
+
+class _Others:
+    """Earlier payments that the file does not have under their own ids."""
+
+    def __init__(self) -> None:
+        self._by_mark: dict[tuple[Intent, str], list[_Earlier]] = defaultdict(list)
+        self._nameless: dict[Key, _Earlier] = {}
+        self._found: set[Key] = set()
+
+    def add(self, each: _Earlier) -> None:
+        if not each.name:
+            self._nameless[each.key] = each
+        for mark in marks_of(each.name) if each.name else ():
+            self._by_mark[each.intent, mark].append(each)
+
+    def find(self, line: Line) -> tuple[_Earlier, str] | None:
+        """The payment that this line may be, and how its id was written; each only once."""
+        for each, name in self._alike(line):
+            if each.key not in self._found:
+                self._found.add(each.key)
+                return each, name
+        return None
+
+    def _alike(self, line: Line) -> Iterator[tuple[_Earlier, str]]:
+        intents = _intents(line)
+        for intent, mark in product(intents, sorted(marks_of(line.id_text))):
+            for each in self._by_mark.get((intent, mark), ()):
+                if is_respelled(each.name, line.id_text):
+                    yield each, each.name
+        for name in former_spellings(line.id_text) if self._nameless else ():
+            former = self._nameless.get((line.account, parse_id(name)))
+            if former is not None and former.intent in intents:
+                yield former, name
+
+
+def recognise(
+    lines: Sequence[Line],
+    own: Journal,
+    folder: Path,
+    digester: Digester,
+    reserved_ms: int,
+    now_ms: int,
+) -> Recognised:
+    """Look for the lines that the file's own journal does not know. `folder`: the network's; `reserved_ms`: how long after its deadline
+    the ledger still knows an id."""
+    found = Recognised()
+    new = [line for line in lines if _key(line) not in own.signed]
+    if not new:
+        return found
+    here = {_key(line) for line in lines}
+    same_id: dict[tuple[Key, Intent], _Earlier] = {}
+    by_id: dict[Key, list[_Earlier]] = defaultdict(list)
+    other_id = _Others()
+    for each in _earlier(own.path, folder, digester.domain.chain):
+        if each.key not in here:
+            other_id.add(each)
+        elif each.journal != own.path:
+            same_id[each.key, each.intent] = each
+            if now_ms <= each.payment.valid_until_ms + reserved_ms:
+                by_id[each.key].append(each)
+    for line in new:
+        candidates = (same_id.get((_key(line), intent)) for intent in _intents(line))
+        if earlier := next(filter(None, candidates), None):
+            digest = digester.digest(earlier.payment)
+            # In the file's own journal: an earlier run of this very file found it paid, while another run was paying it.
+            if digest in own.settled or now_ms <= earlier.payment.valid_until_ms + reserved_ms:
+                found.moved[_key(line)] = unseal(earlier.raw, digester)
+                if height := own.settled.get(digest) or earlier.settled.get(digest):
+                    found.settled[digest] = height
+            else:
+                found.repeated[line.number] = earlier.journal
+            continue
+        if holders := by_id.get(_key(line)):
+            taken = [
+                Taken(each.payment, each.settled.get(digester.digest(each.payment)))
+                for each in holders
+            ]
+            paid = (each for each in taken if each.height is not None)
+            found.taken[_key(line)] = next(paid, taken[-1])
+            continue
+        if former := other_id.find(line):
+            earlier, name = former
+            found.doubts[line.number] = (
+                f"the id is {line.id_text!r}, and was {name!r} when this payment was sent before (see {earlier.journal}): {_WAYS_ON}"
+            )
+    return found
+
+
+def remember(journal: Path, folder: Path) -> None:
+    """Add a journal to the network folder's list, so that its payments are known wherever the file goes. A folder that may not be
+    written keeps no list."""
+    path = journal.resolve()
+    with suppress(OSError, ValueError):
+        if path not in _listed(folder):
+            with (folder / LIST).open("a", encoding="utf-8") as file:
+                file.write(f"{path}\n")
+
+
+def _listed(folder: Path) -> list[Path]:
+    """The last journals that were begun with this network's folder."""
+    try:
+        lines = read_bounded(folder / LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
+    except (BadFile, ValueError):
+        return []
+    return [Path(line) for line in lines[-JOURNALS_MAX:]]
+
+
+def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
+    """Every payment of this network in the journals that can be found, the file's own first."""
+    others = sorted(own.resolve().parent.glob(f"*{JOURNAL}"), key=_age)[-JOURNALS_MAX:]
+    paths = dict.fromkeys((own.resolve(), *reversed(_listed(folder)), *reversed(others)))
+    left_bytes = FILE_BYTES_MAX
+    for path in paths:
+        try:
+            left_bytes -= path.stat().st_size
+        except OSError:  # moved or deleted
+            continue
+        if left_bytes < 0:
+            return
+        names: dict[bytes, str] | None = None
+        signed, settled = look_into(path)
+        for raw, name in signed:
+            with suppress(Refused):
+                said = decode(raw)
+                if not isinstance(said, Transfer | Payment) or said.chain != chain:
+                    continue
+                if not name:
+                    names = _names_in_results(path) if names is None else names
+                    name = names.get(said.id, "")
+                yield _Earlier(raw, said, name, own if path == own.resolve() else path, settled)
+
+
+def _age(path: Path) -> float:
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return 0.0
+
+
+def _names_in_results(journal: Path) -> dict[bytes, str]:
+    """How ids were written, from the results beside a journal that does not say it."""
+    results = journal.with_name(journal.name.removesuffix(JOURNAL) + RESULTS)
+    names: dict[bytes, str] = {}
+    for row in rows_in(results):
+        with suppress(Refused):
+            names[parse_id(row["id"])] = row["id"]
+    return names
+
+
+def _key(line: Line) -> Key:
+    return line.account, line.id
+
+
+def _intents(line: Line) -> tuple[Intent, Intent]:
+    """Return the line's intent as sent without and with `--may-wait`."""
+    money = line.account, line.creditor, line.asset, line.amount_minor
+    return (*money, line.settle_by_ms), (*money, ANY_TIME)

@@ -1,0 +1,241 @@
+"""Reads a payment file for one run of `pay --file`, and compares its lines with what the journals say was signed or paid before.
+
+Decided here: which lines cannot be paid since their id has another payment already. Not here: which payments look like earlier ones
+under other ids (`earlier`), sending (`payment_file.command`).
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+import typer
+
+from tallystick.network.card_numbers import card_numbers_among, fault_of
+from tallystick.wallet.cli.output import harmless
+from tallystick.wallet.cli.payment_file.duplicate_detection import Taken, recognise
+from tallystick.wallet.cli.payment_file.id_conflicts import taken_by, used_up
+from tallystick.wallet.cli.payment_file.journal import Journal, Key
+from tallystick.wallet.cli.payment_file.lines import key_of, local_time, transfer_of
+from tallystick.wallet.cli.payment_file.options import FileJob
+from tallystick.wallet.cli.payment_file.payee_lookup import Directory
+from tallystick.wallet.cli.payment_file.results import End, rejections, warn_not_written
+from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import parse_account, same_intent
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.cli.payment_file.network_lookup import Known
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.payees import Meant
+
+
+@dataclass(slots=True)
+class Desk:
+    """One payment file with its journal and the wallet that pays it."""
+
+    who: Who
+    job: FileJob
+    wallet: "Wallet"
+    journal: Journal
+    moved: dict[Key, Signed] = field(default_factory=dict)
+    """Lines that another file's journal knows: their first bytes."""
+    settled: dict[bytes, int] = field(default_factory=dict)
+    """What the journals say of blocks, by digest."""
+    repeats: frozenset[int] = frozenset()
+    """Numbers of lines that another file had as the same payments under the same ids, long ago."""
+    ends: dict[Key, End] = field(default_factory=dict)
+    """What the network says of lines that no journal here knows."""
+    others: dict[int, str] = field(default_factory=dict)
+    """Lines that were not rejected, when only those are paid that were."""
+    asked_ms: int = 0
+    """When the network was asked. Deadlines count from then: what was paid since under the same id makes the ledger refuse the second one."""
+    rejected: dict[tuple[str, str], str] | None = None
+    """What the last results say of rejections; None: not read yet."""
+    directory: Directory = field(default_factory=Directory)
+    """Whom the file's payees are, as far as it does not name them by their accounts."""
+
+    def read(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+        """The file's payments. What the journals know otherwise is a fault of its line."""
+        self.settled = dict(self.journal.settled)
+        payments = self._parsed(content, account)
+        if not self.job.pay_rejected:
+            payments = replace(payments, lines=tuple(map(self._as_corrected, payments.lines)))
+        remarks = list(payments.remarks)
+        found = recognise(
+            payments.lines,
+            self.journal,
+            self.who.folder,
+            self.wallet.digester,
+            self.wallet.terms.max_validity_ms,
+            self.wallet.now_ms(),
+        )
+        faults = {
+            line.number: sentence
+            for line in payments.lines
+            if (sentence := self._conflict(line, found.taken))
+        }
+        if self.job.pay_rejected:
+            faults = {}  # whoever corrects a rejected line pays it under a new id, and all ids are looked up
+        elif not self.job.new_payments:
+            self.moved, self.repeats = found.moved, frozenset(found.repeated)
+            self.settled |= found.settled
+            faults |= found.doubts
+            remarks += filter(None, [found.warning])
+        for remark in remarks:
+            typer.secho(f"warning: {harmless(remark)}", fg="yellow", err=True)
+        return with_faults(replace(payments, remarks=tuple(remarks)), faults)
+
+    def _as_corrected(self, line: Line) -> Line:
+        """Return a line under the id of its last attempt, if it was rejected, corrected and sent again from this file; else as it is."""
+        if key_of(line) not in self.journal.signed or self._was_signed(line):
+            return line
+        later = (attempt_of(line, attempt) for attempt in range(ATTEMPTS_MAX, 0, -1))
+        return next(filter(self._was_signed, later), line)
+
+    def _was_signed(self, line: Line) -> bool:
+        """Whether the journal has this very payment under the line's id."""
+        from tallystick.network.wire.transactions.codec import decode
+
+        earlier = self.journal.signed.get(key_of(line))
+        return earlier is not None and same_intent(
+            decode(earlier.raw), transfer_of(self.wallet, line)
+        )
+
+    def _parsed(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+        """The file's content. If an asset is not known, the network is asked for those that were added since it began; if a payee is named
+        otherwise than by his account, the bank's directory."""
+        named: set[str] = set()
+
+        def no_account(text: str) -> "AccountId":
+            named.add(text)
+            return parse_account(text)  # which says what is wrong with it
+
+        payee_of: PayeeOf = no_account
+        options = account, self.job.ignored, self.job.sheet, local_time
+        payments = parse(content, self.wallet.terms, *options, payee_of)
+        if named and self.wallet.books.known:
+            try:
+                self.directory = Directory(self._meant(sorted(named)))
+            except WalletError as error:
+                unsure = f"your bank's directory of payees could not be asked: {error.sentence}"
+                return replace(payments, remarks=(*payments.remarks, unsure))
+            payee_of = self.directory.account_of
+            payments = parse(content, self.wallet.terms, *options, payee_of)
+        if not any(fault.column == "asset" for fault in payments.faults):
+            return payments
+
+        async def added(wallet: "Wallet") -> "Terms":
+            await wallet.learn_assets()
+            return wallet.terms
+
+        try:
+            self.wallet.terms = self.who.run(added, key=False)
+        except WalletError as error:
+            unsure = (
+                f"nobody could say which assets were added since the founding: {error.sentence}"
+            )
+            return replace(payments, remarks=(*payments.remarks, unsure))
+        return parse(content, self.wallet.terms, *options, payee_of)
+
+    def _meant(self, named: Sequence[str]) -> "Mapping[str, Meant]":
+        async def find(wallet: "Wallet") -> "Mapping[str, Meant]":
+            return await wallet.books.payees.find(named)
+
+        return self.who.run(find, key=False)
+
+    def ask(self, payments: PaymentFile) -> PaymentFile:
+        """The file's payments, after the network was asked for those that no journal here knows. `Unreachable` if no node answers."""
+        from tallystick.wallet.cli.payment_file.network_lookup import look_up
+
+        unknown = [
+            line
+            for line in payments.lines
+            if self.earlier(line) is None and line.number not in self.repeats
+        ]
+        if self.job.new_payments or not unknown:
+            return with_faults(payments, _card_faults(unknown))
+
+        async def look(wallet: "Wallet") -> "Known":
+            wallet.terms = self.wallet.terms
+            await wallet.reader.greet()
+            return await look_up(wallet, unknown, {key_of(line) for line in payments.lines})
+
+        self.asked_ms = self.wallet.now_ms()
+        known = self.who.run(look, key=False)
+        self.ends |= known.ends
+        fresh = [line for line in unknown if key_of(line) not in known.ends]
+        return with_faults(payments, _card_faults(fresh) | known.faults)
+
+    def only_rejected(self, payments: PaymentFile) -> PaymentFile:
+        """The lines that were rejected, under new ids, and those that are paid; `others` says what is left. `Unreachable` if no node answers."""
+        from tallystick.wallet.cli.payment_file.retry_rejected import Again, rejected_lines
+
+        async def look(wallet: "Wallet") -> Again:
+            wallet.terms = self.wallet.terms
+            await wallet.reader.greet()
+            return await rejected_lines(wallet, payments.lines)
+
+        self.asked_ms = self.wallet.now_ms()
+        again = self.who.run(look, key=False)
+        self.ends |= again.ends
+        self.others = again.others
+        return with_faults(replace(payments, lines=tuple(again.lines)), again.faults)
+
+    def _conflict(self, line: Line, taken: Mapping[Key, Taken]) -> str:
+        """Ids are not reused: why a line cannot be paid whose id was signed before for another payment."""
+        from tallystick.network.wire.transactions.codec import decode
+
+        if (earlier := self.journal.signed.get(key_of(line))) is not None:
+            first, height = decode(earlier.raw), self.settled.get(earlier.reference.digest)
+            if same_intent(first, transfer_of(self.wallet, line)):
+                return ""
+            if height is None and (reason := self._rejection(line)):
+                return used_up(line.id_text, reason)
+        elif (other := taken.get(key_of(line))) is not None:
+            first, height = other.payment, other.height
+        else:
+            return ""
+        return taken_by(line, first, height, self.wallet.terms, self.wallet.now_ms())
+
+    def _rejection(self, line: Line) -> str:
+        if self.rejected is None:
+            self.rejected = rejections(self.job.results_file)
+        return self.rejected.get((line.account.hex(), line.id_text), "")
+
+    def earlier(self, line: Line) -> Signed | None:
+        """What was signed for the line before this run."""
+        return self.journal.signed.get(key_of(line)) or self.moved.get(key_of(line))
+
+    def note_settled(self, ends: Sequence[End]) -> None:
+        """Keep in the journal what is known to be paid, for the next dry run. The payments do not depend on it."""
+        heights: dict[bytes, int] = {
+            end.reference.digest: end.height or 0 for end in ends if isinstance(end, Settled)
+        }
+        try:
+            self.journal.note_settled(heights)
+        except OSError as error:
+            warn_not_written(error)
+
+
+def _card_faults(lines: Sequence[Line]) -> dict[int, str]:
+    """Why payments that nobody knows yet are not made: their ids hold the numbers of payment cards, and banks keep ids."""
+    numbers = card_numbers_among([line.id_text for line in lines])
+    return {lines[each].number: fault_of(lines[each].id_text, "an id") for each in numbers}
+
+
+def with_faults(payments: PaymentFile, faults: Mapping[int, str]) -> PaymentFile:
+    """The file without the lines of these numbers, which have faults of their ids."""
+    if not faults:
+        return payments
+    found = [payments.fault(number, "id", said) for number, said in faults.items()]
+    return replace(
+        payments,
+        lines=tuple(line for line in payments.lines if line.number not in faults),
+        faults=tuple(sorted((*found, *payments.faults), key=lambda fault: fault.line)),
+    )

@@ -1,0 +1,45 @@
+"""`tallystick receipt verify` of a statement with proofs: each check, and what the account had, got, paid and has left."""
+
+import re
+from typing import TYPE_CHECKING
+
+import typer
+
+from tallystick.network.proofs.statement_file import statement_from_bytes, totals_of
+from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.wallet.cli.output import show_json, show_table
+from tallystick.wallet.cli.verification_output import check_documents, show_checks
+from tallystick.wallet.core.tx_builder import Terms
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.genesis import Genesis
+
+COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
+
+
+def is_statement(content: bytes) -> bool:
+    """Whether a file claims to be one."""
+    return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/statement"', content) is not None
+
+
+def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> int:
+    """Print the verdict; the exit code. `Refused` for what cannot be read."""
+    statement = statement_from_bytes(content)
+    verdict, terms = verify_statement(statement, genesis), Terms.of(genesis)
+    rows = []
+    if verdict.ok:
+        for each in totals_of(statement):
+            minor = (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor)
+            rows.append((each.asset, *(terms.text(amount, each.asset) for amount in minor)))
+    if json:
+        totals = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
+        checks = check_documents(verdict.checks)
+        show_json({"verified": verdict.ok, "checks": checks, "totals": totals})
+        return verdict.exit_code
+    show_checks(verdict.checks)
+    if verdict.ok:
+        typer.secho(f"VERIFIED: account {statement.account.hex()}", fg="green", bold=True)
+        show_table(COLUMNS, rows)
+    else:
+        typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
+    return verdict.exit_code

@@ -1,0 +1,46 @@
+"""Markers: transactions that use up an id on the ledger and never move money.
+
+A marker is a transfer from an account to itself. The ledger orders it, gives it the id and rejects
+it with SAME_ACCOUNT. It therefore competes with a payment for the same id, and at most one of them
+gets it. Its `payload_root` is a note that says why the id was used.
+"""
+
+from typing import Final
+
+from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import Transaction, Transfer
+from tallystick.wallet.core.tx_builder import Terms, envelope_of
+
+RETURN_PREFIX: Final = b"pacs.004".ljust(16, b"\0")
+"""The first half of the id of an ISO 20022 return. The second half is the payment's UETR."""
+_BANK_TRANSFER_PREFIX: Final = b"pacs.009".ljust(16, b"\0")
+
+
+def return_id_of(id_: bytes) -> PaymentId | None:
+    """Return the id of the pacs.004 that returns a payment, or None if it has no UETR."""
+    if uetr_of(id_) is None and not id_.startswith(_BANK_TRANSFER_PREFIX):
+        return None
+    return PaymentId(RETURN_PREFIX + id_[16:])
+
+
+def marker(
+    terms: Terms,
+    *,
+    account: AccountId,
+    id_: PaymentId,
+    note: bytes,
+    asset: str,
+    amount_minor: int,
+    now_ms: int,
+    valid_for_ms: int | None = None,
+) -> Transfer:
+    """Build an unsigned marker with a note of 32 bytes."""
+    envelope = envelope_of(terms, account, id_, now_ms, valid_for_ms, note)
+    return Transfer(*envelope, creditor=account, asset=asset, amount_minor=amount_minor)
+
+
+def note_of(transaction: Transaction) -> bytes:
+    """Return the note of a marker, or empty bytes for any other transaction."""
+    is_marker = isinstance(transaction, Transfer) and transaction.creditor == transaction.account
+    return transaction.payload_root if is_marker else b""

@@ -1,0 +1,133 @@
+"""Tells whether a payment's id may be an earlier one that a spreadsheet has rewritten: 0001 became 1, and 2026-12
+became Dec-26.
+
+Spreadsheets take such texts for numbers and dates. For the ledger a new id means another payment, so it would be
+paid again. Decided here: when two ids are similar enough. Ids that programs count up (1.9, 1.10; 2026-01-02,
+2026-02-01) are different ids, and are not reported. Not here: whether the payments are otherwise the same.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from itertools import permutations
+from typing import Final
+
+from tallystick.wallet.tabular.number_formats import DIGITS_MAX
+
+PADDED_TO_MAX: Final = 20
+"""Longest id, in digits, that is tried with its leading zeros restored."""
+
+DAYS_MAX: Final = 31
+"""Of a month."""
+
+_DECIMAL: Final = re.compile(r"[0-9]+\.[0-9]+")
+_PART: Final = re.compile(r"[0-9]{1,4}|[A-Za-z]{3,}")
+_DATE: Final = re.compile(rf"({_PART.pattern})([-/.:]({_PART.pattern})){{1,3}}")
+_YEAR: Final = re.compile(r"[0-9]{4}")
+
+_MONTHS: Final = (
+    "jan ene gen", "feb fev", "mar mrt mrz", "apr abr avr", "may mai mag mei maj", "jun giu", "jul lug", "aug ago aou", "sep set",
+    "oct okt out ott", "nov", "dec dez dic",
+)  # fmt: skip
+"""How the names of each month begin in English, Dutch, French, German, Italian, Portuguese, Spanish and Swedish."""
+
+_MONTH: Final = {name: n for n, names in enumerate(_MONTHS, start=1) for name in names.split()}
+
+
+def is_respelled(before: str, after: str) -> bool:
+    """Return whether a spreadsheet, or a person who typed the list again, may have changed the id `before` into
+    `after`."""
+    if before == after:
+        return False
+    if before.casefold() == after.casefold():
+        return True
+    if before.isdigit() and after.isdigit():
+        kept = before[:DIGITS_MAX]  # a spreadsheet replaces further digits by zeros
+        return before.lstrip("0") == after.lstrip("0") or after == kept.ljust(len(before), "0")
+    if _DECIMAL.fullmatch(before):
+        return after == before.strip("0").rstrip(".") or after == before.rstrip("0").rstrip(".")
+    return _is_same_date(before, after)
+
+
+def marks_of(id_text: str) -> frozenset[str]:
+    """Return keys that an id shares with every id that it may have been or may become, so that such ids are found
+    without comparing all with all."""
+    marks = {id_text.casefold()}
+    if id_text.isdigit():
+        marks.add(id_text.lstrip("0"))
+        marks.add(id_text[:DIGITS_MAX])
+    if _DECIMAL.fullmatch(id_text):
+        marks |= {id_text.strip("0").rstrip("."), id_text.rstrip("0").rstrip(".")}
+    values = sorted(map(_value, _parts(id_text)))
+    for parts in (values, *(values[:n] + values[n + 1 :] for n in range(len(values)))):
+        if len(parts) >= 2:
+            marks.add("/".join(map(str, parts)))
+    return frozenset(marks)
+
+
+def former_spellings(id_text: str) -> Iterator[str]:
+    """Yield the ids under which the same line may have been paid: what a spreadsheet makes of this one, and what it may have made this one of.
+    Used for earlier payments of which only the id's digest is known."""
+    spellings = [id_text.upper(), id_text.lower(), id_text.capitalize()]
+    if id_text.isdigit():
+        number = id_text.lstrip("0") or "0"
+        spellings += (number.zfill(width) for width in range(len(number), PADDED_TO_MAX + 1))
+    elif _DECIMAL.fullmatch(id_text):
+        whole, _, decimals = id_text.partition(".")
+        kept = decimals.rstrip("0")
+        spellings += (f"{whole}.{kept.ljust(width, '0')}".rstrip(".") for width in range(5))
+    else:
+        spellings += (each for each in _dates(id_text) if _is_same_date(id_text, each))
+    yield from (each for each in dict.fromkeys(spellings) if each != id_text)
+
+
+def _dates(text: str) -> Iterator[str]:
+    """Yield every day and month that the parts of a text may be, as programs and the spreadsheets of most countries write them."""
+    values = list(map(_value, _parts(text)))
+    if len(values) not in (2, 3):
+        return
+    for year, month, *days in permutations(values):
+        day = days[0] if days else 1
+        if not (1 <= month <= len(_MONTHS) and 1 <= day <= DAYS_MAX):
+            continue
+        yield f"20{year:02}-{month:02}-{day:02}"
+        yield f"{day:02}.{month:02}.20{year:02}"
+        yield f"{day:02}/{month:02}/20{year:02}"
+        yield f"{month}/{day}/20{year:02}"
+        if day == 1:
+            yield f"20{year:02}-{month:02}"
+            yield f"{_MONTHS[month - 1][:3].capitalize()}-{year:02}"
+
+
+def _is_same_date(before: str, after: str) -> bool:
+    """Return whether both texts are the same date in another order or spelling. A spreadsheet may add the year, the
+    first of the month, or seconds."""
+    ours, theirs = _parts(before), _parts(after)
+    if min(len(ours), len(theirs)) < 2 or _shape(before) == _shape(after):
+        return False
+    one, other = Counter(map(_value, ours)), Counter(map(_value, theirs))
+    added = [*(one - other).elements(), *(other - one).elements()]
+    if not added:
+        return True
+    longer = ours if len(ours) > len(theirs) else theirs
+    if len(added) > 1 or len(ours) == len(theirs):
+        return False
+    years = [_value(part) for part in longer if _YEAR.fullmatch(part)]
+    names = any(part.isalpha() for part in (*ours, *theirs))
+    return added[0] in years or (added == [1] and bool(years or names)) or (added == [0] and ":" in before)  # fmt: skip
+
+
+def _parts(text: str) -> list[str]:
+    """Return the parts of a date or time; empty if the text can be neither."""
+    parts = _PART.findall(text) if _DATE.fullmatch(text) else []
+    return parts if all(part.isdigit() or part[:3].lower() in _MONTH for part in parts) else []
+
+
+def _value(part: str) -> int:
+    """Return a part's number: a year without its century, a month by its name."""
+    return int(part) % 100 if part.isdigit() else _MONTH[part[:3].lower()]
+
+
+def _shape(text: str) -> str:
+    """Return the text's pattern, which is equal for texts that one program may have written on two days."""
+    return re.sub(r"[A-Za-z]+", "a", re.sub(r"[0-9]{1,3}", "9", _YEAR.sub("#", text)))

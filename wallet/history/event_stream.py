@@ -1,0 +1,111 @@
+"""Listens to the books' stream of events, for as long as the app likes, and never loses its place.
+
+Server-sent events (WHATWG HTML, section 9.2). The position is each event's `id:`. After a lost connection or a restart of either side
+the stream goes on behind it, at the next of the network's books if there are several.
+Not here: whether an event is true (`incoming`).
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from tallystick.wallet.errors import BadFile, NotTaken, Unreachable, Untrusted
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.history.entries import LineAnswer
+from tallystick.wallet.history.line_decoder import decode_line
+from tallystick.wallet.history.streaming_response import opened
+from tallystick.wallet.transport.endpoints import HttpAnswer, Patience
+from tallystick.wallet.transport.network_file import EndpointEntry
+from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.tls import Credentials
+
+if TYPE_CHECKING:
+    import aiohttp
+
+EVENT_BYTES_MAX: Final = 4 * 1024 * 1024
+"""One event; with its receipt it has some kilobytes."""
+LINE_EVENTS: Final = ("", "message")
+"""Types of the events that carry a history line. Other types only count as a sign of life."""
+
+
+class Listening:
+    """One stream, at whichever of the books answers."""
+
+    def __init__(
+        self, books: Sequence[EndpointEntry], credentials: Credentials, patience: Patience
+    ) -> None:
+        self._books = tuple(books)
+        self._credentials = credentials
+        self._patience = patience
+        self.place: str | None = None
+        """Everything up to here has been given."""
+        self._why = ""
+
+    async def lines(self, path: str, after: str | None) -> AsyncGenerator[LineAnswer]:
+        """Events for ever. What the books say against it is raised; `Unreachable` if none of them answers for `unreachable_s`."""
+        if not self._books:
+            raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+        self.place, failures, pause_s = after, 0, self._patience.pause_s
+        loop = asyncio.get_running_loop()
+        heard_s = loop.time()
+        while True:
+            entry = self._books[failures % len(self._books)]
+            why = self._why = "it ended the stream"
+            try:
+                async for line in self._connected(entry, path):
+                    failures, pause_s, heard_s = 0, self._patience.pause_s, loop.time()
+                    if line is not None:
+                        yield line
+                why = self._why
+            except Unreachable as error:
+                why = error.sentence
+            except NotTaken as error:
+                if not error.retryable:
+                    raise
+                why = error.sentence
+            failures += 1
+            if loop.time() - heard_s > self._patience.unreachable_s:
+                raise Unreachable(f"The books do not answer: {why}")
+            await asyncio.sleep(pause_s)
+            pause_s = min(self._patience.pause_s_max, 2 * pause_s)
+
+    async def _connected(self, entry: EndpointEntry, path: str) -> AsyncIterator[LineAnswer | None]:
+        """One connection's events; None for a sign of life."""
+        headers = {"Accept": "text/event-stream"}
+        if self.place is not None:
+            headers["Last-Event-ID"] = self.place
+        async with opened(entry, path, self._credentials, self._patience, headers) as content:
+            async for name, data, place in _events(content, entry.name):
+                if name == "end":
+                    self._why = problem_of(HttpAnswer(entry.name, 503, "", data)).sentence
+                    return
+                if data and name in LINE_EVENTS:
+                    answer = HttpAnswer(entry.name, 200, "application/json", data)
+                    yield decode_line(read_json(answer, dict[str, Any]))
+                else:
+                    yield None
+                self.place = place or self.place
+
+
+async def _events(
+    content: "aiohttp.StreamReader", node: str
+) -> AsyncIterator[tuple[str, bytes, str]]:
+    """(kind, data, id) of each event; the id is empty if it has none."""
+    kind, place, data, size, rest = "", "", list[bytes](), 0, b""
+    async for piece in content.iter_any():
+        size += len(piece)
+        if size > EVENT_BYTES_MAX:
+            raise Untrusted(f"{node} sends an event without an end")
+        *lines, rest = (rest + piece).split(b"\n")
+        for raw in lines:
+            name, _, value = raw.rstrip(b"\r").partition(b":")
+            value = value.removeprefix(b" ")
+            if not raw.rstrip(b"\r"):
+                yield kind, b"\n".join(data), place
+                kind, place, data, size = "", "", [], len(rest)
+            elif name == b"event":
+                kind = value.decode("utf-8", "replace")
+            elif name == b"id":
+                place = value.decode("ascii", "replace")
+            elif name == b"data":
+                data.append(value)

@@ -1,0 +1,176 @@
+"""Holds what the books say of a payment against its receipt.
+
+Decided here: an app gets the receipt's place, time, accounts, amount, asset, id and outcome, and an error if the books told another one. What no
+receipt holds stays the books' word: the balance afterwards, the other bank's name, and what the payer's bank has noted.
+"""
+
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final
+from zoneinfo import ZoneInfo
+
+from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.payment_refs import named_by, refunded
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.proofs.statement_file import contents_of
+from tallystick.network.wire.date_periods import days_of, midnight_ms
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Issue, Transaction
+from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.argument_checks import refusing
+from tallystick.wallet.core.outcomes import Interim, Settled
+from tallystick.wallet.errors import BadFile, Denied, Untrusted
+from tallystick.wallet.history.entries import OPEN, STATUSES, UNKNOWN, Entry, LineAnswer, entry_of
+
+if TYPE_CHECKING:
+    from tallystick.network.proofs.statement_file import ProvenStatement
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.core.outcomes import ReceiptOutcome
+    from tallystick.wallet.verification.response_checks import Checker
+
+_CAUSES: Final = frozenset(
+    {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
+)
+"""The causes of outcomes whose effect on balances this release knows."""
+
+
+def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+    """Verify a line of the account's history against its receipt.
+
+    Returns:
+        The entry with its receipt. An entry of a later release that cannot be verified gets the
+        status `unknown`, no receipt, and moves no money. The line that begins a hold stays
+        unverified if its receipt is withheld from the token; it claims no final outcome.
+
+    Raises:
+        Denied: The line has no receipt.
+        Untrusted: The receipt is not genuine, or contradicts the line.
+    """
+    if line.status not in STATUSES:
+        return _from_receipt_alone(checker, account, line)
+    if line.receipt is None and line.status in OPEN and int(line.moved_minor) <= 0:
+        return entry_of(line)
+    if line.receipt is None:
+        raise Denied(
+            "The books service returned no receipt for this token.",
+            RejectReason.FORBIDDEN,
+            hint="A token bound to accounts gets receipts from protocol level 2 on: "
+            "upgrade the network, or pass receipts=False.",
+        )
+    outcome = checker.receipt_of_place("the books", line.receipt)
+    receipt = present(outcome.receipt, "a proven line without its receipt")
+    told = entry_of(line, receipt)
+    if later_kind(receipt.transaction) is not None:
+        return _unknown(told)
+    true = _as_proven(told, outcome, account)
+    if true == told:
+        return _named(true, decode(receipt.transaction))
+    if receipt.outcome.cause not in _CAUSES:
+        return _unknown(told)
+    wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
+    raise Untrusted(
+        f"the books told a payment that its receipt does not prove: {', '.join(wrong) or 'another one'}"
+    )
+
+
+def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+    """Return the payment that the receipt of an unrecognised line proves, else an unknown entry."""
+    told = entry_of(line)
+    with suppress(Untrusted):
+        outcome = checker.receipt_of_place("the books", line.receipt)
+        receipt = present(outcome.receipt, "a proven line without its receipt")
+        true = _as_proven(replace(told, receipt=receipt), outcome, account)
+        if true.place == told.place and receipt.outcome.cause in _CAUSES:
+            return _named(true, decode(receipt.transaction))
+    return _unknown(told)
+
+
+def _unknown(entry: Entry) -> Entry:
+    """Return the entry without the fields that could make it look like a verified payment."""
+    return replace(entry, status=UNKNOWN, moved=Decimal(0), request=b"", refunds="", receipt=None)
+
+
+def _named(entry: Entry, signed: Transaction) -> Entry:
+    """The entry with what its payer has signed that it names. Whether it gives back a payment of this account, the books say."""
+    named = named_by(signed)
+    place = refunded(named)
+    if place is None:
+        return replace(entry, request=named, refunds="")
+    return replace(entry, request=b"", refunds=entry.refunds and f"{place[0]}-{place[1]}")
+
+
+def check_period(statement: "ProvenStatement", period: str, zone: str, reached: int) -> None:
+    """`Untrusted` unless a verified statement covers the whole of a year, month or day in this time zone, or all of it up to the height `reached`."""
+    first, last = (statement.records[at].block.header for at in (0, -1))
+    try:
+        where = UTC if zone == "UTC" else ZoneInfo(zone)
+    except (LookupError, ValueError, OSError):
+        sentence = f"this machine does not know the time zone of the books, {zone!r}"
+        raise BadFile(sentence, hint="Install its time zones: `pip install tzdata`.") from None
+    with refusing():
+        begin_ms, end_ms = (midnight_ms(day, where) for day in days_of(period))
+    # Before block 1 nobody can be paid, and nothing is certified that a statement could begin with.
+    begins = first.height == 1 and not contents_of(statement.records[0].value).balances
+    if (begins or first.time_ms < begin_ms) and (
+        last.time_ms >= end_ms or 0 < reached <= last.height
+    ):
+        return
+    times = (datetime.fromtimestamp(each.time_ms // 1000, where) for each in (first, last))
+    covers = " to ".join(f"{each:%Y-%m-%d %H:%M}" for each in times)
+    raise Untrusted(f"the books gave a statement of {covers}, which is not all of {period}")
+
+
+def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
+    """The entry with all that the receipt says of it."""
+    receipt, payment = outcome.receipt, outcome.payment
+    if receipt is None or payment is None or account not in (payment.payer, payment.payee):
+        raise Untrusted("the books told another account's payment")
+    settled = isinstance(outcome, Settled)
+    came = settled and payment.payee == account
+    if not came and payment.payer != account:
+        raise Untrusted("the books told another account's payment")
+    issued = isinstance(decode(receipt.transaction), Issue)
+    other = payment.payer if came else payment.payee
+    reason = None if isinstance(outcome, Settled) else outcome.reason
+    # An asset that does not exist has no decimal places to compare amounts by.
+    amount = told.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
+    place = receipt.outcome
+    return replace(
+        told,
+        place=f"{place.height}-{place.index}",
+        time_ms=receipt.block.header.time_ms,
+        account=account,
+        counterparty=None if came and issued else other,
+        asset=payment.asset,
+        amount=amount,
+        moved=amount if came else _payers_change(outcome, ended_later(place), amount),
+        status=_status(outcome),
+        reason=_reason(reason, told),
+        advice="" if settled else told.advice,
+        id=payment.id,
+    )
+
+
+def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
+    """Return the change of the payer's balance.
+
+    A hold reserves the amount at once. Its release changes nothing more, and any other end returns
+    the amount.
+    """
+    if isinstance(outcome, Settled | Interim):
+        return 0 * amount if was_held else -amount
+    return amount if was_held else 0 * amount
+
+
+def _reason(reason: RejectReason | None, told: Entry) -> str:
+    """Return the receipt's reason code, unless it is hidden from the token or has no name here."""
+    if reason is None:
+        return ""
+    return reason.code if told.reason and reason.number in BY_NUMBER else told.reason
+
+
+def _status(outcome: "ReceiptOutcome") -> str:
+    return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()

@@ -1,0 +1,1 @@
+"""Signers and encrypted key files."""

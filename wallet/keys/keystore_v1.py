@@ -1,0 +1,41 @@
+"""Key files of version 1, which geth wrote in 2014 and 2015: AES-128-CBC, its key a Keccak of the derived one.
+
+`keys.keystore` has checked the bounds before, and gives the same error for all that is wrong.
+"""
+
+import hashlib
+from collections.abc import Mapping
+from typing import Any, Final
+
+CIPHERTEXT_BYTES: Final = 48
+"""A key of 32 bytes and a block of padding."""
+
+
+def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
+    """The private key. `ValueError` for a wrong password. Parameters are checked already, bytes are hex."""
+    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+    from cryptography.hazmat.primitives.padding import PKCS7
+    from sha3 import keccak_256
+
+    ciphertext, long_key = bytes.fromhex(crypto["ciphertext"]), derived(crypto, secret)
+    if keccak_256(long_key[16:] + ciphertext).hexdigest() != crypto["mac"]:
+        raise ValueError("mac")
+    key: bytes = keccak_256(long_key[:16]).digest()[:16]
+    decryptor = Cipher(
+        algorithms.AES(key), modes.CBC(bytes.fromhex(crypto["cipherparams"]["iv"]))
+    ).decryptor()
+    unpadder = PKCS7(128).unpadder()
+    return (
+        unpadder.update(decryptor.update(ciphertext) + decryptor.finalize()) + unpadder.finalize()
+    )
+
+
+def derived(crypto: Mapping[str, Any], secret: bytes) -> bytes:
+    """The 32 bytes that scrypt or PBKDF2 makes of the password, in files of every version."""
+    params = crypto["kdfparams"]
+    salt = bytes.fromhex(params["salt"])
+    if crypto["kdf"] == "pbkdf2":
+        return hashlib.pbkdf2_hmac("sha256", secret, salt, params["c"], 32)
+    n, r, p = params["n"], params["r"], params["p"]
+    memory = 128 * r * (n + p + 2)
+    return hashlib.scrypt(secret, salt=salt, n=n, r=r, p=p, dklen=32, maxmem=memory)

@@ -1,0 +1,1 @@
+"""Pays, tracks and refunds payment requests, each at most once."""

@@ -1,0 +1,95 @@
+"""Finds how much of a payment the bank's ISO 20022 gateway has returned with a pacs.004.
+
+A return counts against the same payment as refunds do. Its id follows from the payment's UETR.
+Before the gateway pays it, it reserves the amount with a marker (`core.marker_transactions`) under the
+payment's next refund id, so a concurrent refund cannot miss it.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from tallystick.network.wire.ids import ParticipantId, PaymentId
+from tallystick.network.wire.transactions import MovesMoney
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.marker_transactions import note_of, return_id_of
+from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
+from tallystick.wallet.errors import Archived, Denied, NotFound, NotTaken, Unreachable
+from tallystick.wallet.history.entries import Entry
+from tallystick.wallet.payment_requests.request_payer import Settling
+from tallystick.wallet.submission.used_ids import NoOutcome
+
+
+class Returned(NamedTuple):
+    """The amount of a payment's return, in minor units."""
+
+    settled_minor: int = 0
+    pending_minor: int = 0
+    """Reserved or held, so it may still settle."""
+
+
+async def returned(
+    wallet: Settling, payment: Entry, used: Iterable[ReceiptOutcome], timeout_s: float | None
+) -> Returned:
+    """Return what the gateway has returned of an incoming payment, or is about to return.
+
+    Args:
+        used: The outcomes under all used refund ids of the payment.
+
+    Raises:
+        Unreachable: Neither the nodes nor the books service can say whether a return exists.
+        NotTaken: With NOT_READY, if only the books service can say, and it is behind.
+    """
+    id_ = return_id_of(payment.id)
+    if id_ is None:
+        return Returned()
+    own = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
+    if not isinstance(own, NoOutcome):
+        return _amount(own, payment)
+    markers = (each for each in used if isinstance(each, Rejected))
+    reserved = [it.amount_minor or 0 for it in markers if _note(it) == id_]
+    if reserved:
+        return Returned(pending_minor=max(reserved))
+    proven = await _from_root_account(wallet, payment, id_)
+    if proven is not None and any(proven):
+        return proven
+    if not wallet.books.known:
+        return Returned()
+    try:
+        found = await wallet.books.returned(wallet.account, payment.place)
+    except (Denied, NotFound):  # a token that may only submit, or books of an earlier release
+        return Returned()
+    except (Unreachable, NotTaken):
+        if proven is None:
+            raise
+        return proven
+    return Returned(int(found.settled_minor), int(found.pending_minor))
+
+
+async def _from_root_account(wallet: Settling, payment: Entry, id_: PaymentId) -> Returned | None:
+    """Return what the bank has returned from its root account; None if the token cannot tell."""
+    with suppress(Denied, Archived):
+        bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
+        root = wallet.terms.root_account(bank)
+        with suppress(NotFound):
+            if root != wallet.account:
+                return _amount(await wallet.reader.resolve(root, id_, None), payment)
+        return Returned()
+    return None
+
+
+def _note(outcome: Rejected) -> bytes:
+    return note_of(decode(outcome.receipt.transaction))
+
+
+def _amount(outcome: Outcome, payment: Entry) -> Returned:
+    if not isinstance(outcome, Settled | Interim):
+        return Returned()
+    signed = decode(outcome.receipt.transaction)
+    if not isinstance(signed, MovesMoney):
+        return Returned()
+    if (signed.creditor, signed.asset) != (payment.counterparty, payment.asset):
+        return Returned()
+    if isinstance(outcome, Settled):
+        return Returned(settled_minor=signed.amount_minor)
+    return Returned(pending_minor=signed.amount_minor)

@@ -1,0 +1,274 @@
+"""Gives a payment back at most once, and never more than came in.
+
+Refunds of one payment stand in numbered places, each with an id that follows from the payment and the number. Whoever wants the next one
+has seen all before it and added them up, and the ledger takes each id once. Not here: the ids and names (`core.refund_ids`), whether an id was
+ever used (`submission.used_ids`).
+"""
+
+import re
+from decimal import Decimal
+from typing import Any, Final
+
+from tallystick.network.proofs.payment_refs import named_by, refund_name
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.argument_checks import refusing
+from tallystick.wallet.core import hold_builder, tx_builder
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
+from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.refund_ids import refund_id, refund_label
+from tallystick.wallet.errors import (
+    Denied,
+    NotFound,
+    NotSent,
+    OutcomeUnknown,
+    RefundTooLarge,
+    Unreachable,
+    Untrusted,
+)
+from tallystick.wallet.history.entries import Entry, place_from
+from tallystick.wallet.payment_requests.gateway_returns import returned
+from tallystick.wallet.payment_requests.request_payer import Settling, is_reserved, outcome_under
+from tallystick.wallet.reads.token_rights import reads_the_ledger
+
+PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2})?")
+"""A position, or a `webhook-id`, which adds a third number."""
+INDEX_MAX: Final = 2**20 - 1
+"""Behind everything that a block did."""
+REFUNDS_MAX: Final = 1_000
+"""Tries at giving back parts of one payment; each further one asks about all before it."""
+
+NOT_OURS: Final = "only a payment that came in here can be refunded"
+NEW_NAME_HINT: Final = (
+    "To refund a further part, pass a new name (`name=`, or `--name`). Nothing was sent."
+)
+NOT_PROVEN: Final = "the books told a payment that no receipt proves: nothing was sent"
+
+
+async def refund(
+    wallet: Settling,
+    payment: Entry | str,
+    amount: str | Decimal | None,
+    name: str,
+    request: PaymentRequest | None,
+    timeout_s: float | None,
+    may_wait: bool = False,
+) -> Outcome:
+    """See `Wallet.refund`."""
+    payment = await _proven(wallet, payment)
+    await wallet._know(payment.asset)
+    with refusing():
+        payer, came_minor = _to_refund(wallet, payment)
+        wish_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
+        height, index = place_from(payment.place)
+        named = refund_name(height, index, _name(wallet, payment, name, request))
+    # A held refund counts as given, because its release needs no further step by the payee.
+    given_minor = number = 0
+    last: Settled | Interim | None = None
+    used: list[ReceiptOutcome] = []
+
+    async def left_minor() -> int:
+        return came_minor - given_minor - sum(await returned(wallet, payment, used, timeout_s))
+
+    while number < REFUNDS_MAX:
+        id_ = refund_id(height, index, number)
+        now_ms = wallet._time_ms()
+        found = await _refunded(wallet, payment, id_, now_ms, timeout_s)
+        if found is not None:
+            number += 1
+            used.append(found)
+            if isinstance(found, Settled | Interim):
+                given = _amount_minor(found)
+                if named_by(decode(found.receipt.transaction)) == named:
+                    return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
+                given_minor += given
+                last = last if isinstance(last, Interim) else found
+            continue
+        if last is not None and given_minor >= came_minor and wish_minor is None and not name:
+            return _repeated(last, may_wait)  # named refunds have returned all of it
+        part_minor = _part(wallet, payment, wish_minor, await left_minor())
+        draft = _draft(wallet, payer, part_minor, payment.asset, id_, now_ms, named, may_wait)
+        outcome = await _send(wallet, draft, timeout_s, may_wait)
+        if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
+            return outcome
+        # A concurrent refund took this id: count it, then use the next one.
+    raise NotSent(RejectReason.BAD_FIELD, f"a payment is refunded in at most {REFUNDS_MAX} parts")
+
+
+async def refunded_minor(
+    wallet: Settling, payment: Entry, timeout_s: float | None
+) -> tuple[int, int]:
+    """Return the totals of a payment's settled refunds and of its held refunds, in minor units.
+
+    A return by the bank's ISO 20022 gateway counts as a refund.
+
+    Raises:
+        Unreachable: Neither the nodes nor the books service can say which refunds exist.
+    """
+    height, index = place_from(payment.place)
+    settled_minor = held_minor = 0
+    used = []
+    for number in range(REFUNDS_MAX):
+        found = await outcome_under(wallet, refund_id(height, index, number), timeout_s)
+        if found is None:
+            break
+        used.append(found)
+        if isinstance(found, Settled):
+            settled_minor += _amount_minor(found)
+        elif isinstance(found, Interim):
+            held_minor += _amount_minor(found)
+    back = await returned(wallet, payment, used, timeout_s)
+    return settled_minor + back.settled_minor, held_minor + back.pending_minor
+
+
+def _amount_minor(found: Settled | Interim) -> int:
+    """Return the amount of an earlier refund. Guessing it could lead to refunding too much."""
+    if later_kind(found.receipt.transaction) is not None:
+        detail = (
+            "a later release has refunded this payment; upgrade tallystick to count that refund"
+        )
+        raise NotSent(RejectReason.BAD_FIELD, detail)
+    return found.amount_minor or 0
+
+
+def _draft(
+    wallet: Settling,
+    payer: AccountId,
+    amount_minor: int,
+    asset: str,
+    id_: PaymentId,
+    now_ms: int,
+    named: bytes,
+    may_wait: bool,
+) -> Transaction:
+    """Return the unsigned refund."""
+    common: dict[str, Any] = {
+        "account": wallet.account,
+        "creditor": payer,
+        "amount": wallet.terms.text(amount_minor, asset),
+        "asset": asset,
+        "id": id_,
+        "now_ms": now_ms,
+    }
+    if may_wait:
+        return hold_builder.payment(wallet.terms, request=named, **common)
+    return tx_builder.transfer(wallet.terms, payload_root=named, **common)
+
+
+async def _send(
+    wallet: Settling, draft: Transaction, timeout_s: float | None, may_wait: bool
+) -> Outcome:
+    if not may_wait:
+        return await wallet.send_once(draft, timeout_s)
+    try:
+        return await wallet.send_once(draft, timeout_s, "ordered")
+    except OutcomeUnknown as unknown:  # a concurrent call may have sent the same refund
+        return await wallet._waiting_instead(unknown, draft)
+
+
+def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
+    """Return an earlier refund. Only a caller that passed `may_wait` expects `Interim`."""
+    if isinstance(found, Interim) and not may_wait:
+        raise Held(found, "An earlier refund is not final")
+    return found
+
+
+async def _refunded(
+    wallet: Settling, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
+) -> ReceiptOutcome | None:
+    """The refund in this place, None if there was none yet."""
+    try:
+        return await outcome_under(wallet, id_, timeout_s)
+    except Unreachable:
+        # Nobody remembers. No refund is older than its payment, so the ledger still refuses a second one of a recent payment.
+        receipt = payment.receipt
+        paid_ms = payment.time_ms if receipt is None else receipt.block.header.time_ms
+        if is_reserved(wallet, paid_ms, now_ms):
+            return None
+        raise
+
+
+async def _proven(wallet: Settling, payment: Entry | str) -> Entry:
+    """Return the payment as its receipt has it: whoever is paid back must be who has paid, whatever the books say."""
+    if isinstance(payment, str):
+        return await _entry_at(wallet, payment)
+    if payment.account != wallet.account:
+        raise NotSent(RejectReason.BAD_FIELD, NOT_OURS)
+    if payment.receipt is not None:
+        return payment
+    true = await _entry_at(wallet, payment.place)
+    told = payment.counterparty, payment.moved, payment.asset
+    if told != (true.counterparty, true.moved, true.asset):
+        raise Untrusted(NOT_PROVEN)
+    return true
+
+
+async def _entry_at(wallet: Settling, place: str) -> Entry:
+    """Return the account's payment at this place, with its verified receipt unless the nodes say that this token sees none."""
+    found = PLACE.fullmatch(place.strip())
+    if found is None:
+        raise NotSent(RejectReason.BAD_FIELD, f"{place!r} is no place such as 48210-17")
+    height, index = int(found[1]), int(found[2])
+    entry = await _look_up(wallet, height, index)
+    if entry is None:
+        await wallet.books.catch_up(wallet.account, height)
+        entry = await _look_up(wallet, height, index)
+    if entry is None:
+        raise NotFound(f"Nothing came into this account at {place}.")
+    return entry
+
+
+async def _look_up(wallet: Settling, height: int, index: int) -> Entry | None:
+    """Return the account's entry at a position, or None if the books service has none."""
+    before = f"{height}-{index - 1}" if index else f"{max(0, height - 1)}-{INDEX_MAX}"
+    try:
+        lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=True)
+    except Denied:
+        lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=False)
+        if await reads_the_ledger(wallet.endpoints, wallet.checker):
+            raise Untrusted(NOT_PROVEN) from None
+    return lines[0] if lines and lines[0].place == f"{height}-{index}" else None
+
+
+def _to_refund(wallet: Settling, payment: Entry) -> tuple[AccountId, int]:
+    """Whom to pay back, and how much came in, in minor units. By the receipt, where there is one."""
+    if payment.account != wallet.account or payment.counterparty is None or not payment.received:
+        raise Refused(RejectReason.BAD_FIELD, NOT_OURS)
+    return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
+
+
+def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
+    """12 bytes that stand for the refund's name; nobody guesses it who has not seen the request."""
+    secret = b""
+    if payment.request and name:
+        known = request or wallet.books.orders.find(payment.request)
+        if known is None or known.commitment != payment.request:
+            detail = (
+                "to name a refund, pass the text of the request that was paid "
+                "(`request=`, or `--request`)"
+            )
+            raise Refused(RejectReason.BAD_FIELD, detail)
+        secret = known.secret
+    return refund_label(payment.place, name, secret)
+
+
+def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
+    """How much to give back now. `RefundTooLarge` if that is more than is left."""
+    if left_minor <= 0 or (wish_minor or 0) > left_minor:
+        left = wallet.terms.text(max(0, left_minor), payment.asset)
+        raise RefundTooLarge(Decimal(left), payment.asset)
+    return wish_minor or left_minor
+
+
+def _same(found: Settled | Interim, wish_minor: int, name: str) -> Settled | Interim:
+    """Return the refund that was made under the same name. `NotSent` if it was of another amount, such as a part where all the rest is meant."""
+    if wish_minor == found.amount_minor:
+        return found
+    how = "under this name" if name else "without a name"
+    held = " (held for manual review)" if isinstance(found, Interim) else ""
+    detail = f"{found.amount} {found.asset} were refunded {how} before{held}"
+    raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

@@ -1,0 +1,150 @@
+"""Derives the state of an order from the payments and refunds of its payment request.
+
+The books service lists the payments, and their receipts prove them. Refunds are counted by the same
+lookup that enforces the refund limit (`refunding`). That no payment is missing, and that a payment
+is being processed, rests on the books service alone.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import StrEnum
+from typing import Final
+
+from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
+from tallystick.wallet.history.entries import Entry
+from tallystick.wallet.history.request_payments import RequestPayments
+from tallystick.wallet.payment_requests.refunds import refunded_minor
+from tallystick.wallet.payment_requests.request_payer import Settling
+
+LOOKUPS_MAX: Final = 16
+"""Payments whose refunds are looked up concurrently."""
+
+
+class RequestState(StrEnum):
+    """The state of a payment request. Only `PAID` is true in a boolean context."""
+
+    OPEN = "open"
+    """Not paid, and it can still be paid."""
+    PROCESSING = "processing"
+    """A payment is ordered but not final. Do not ship or cancel the order yet."""
+    PAID = "paid"
+    """Paid, and not refunded in full."""
+    REFUNDING = "refunding"
+    """Refunds cover the whole amount, but at least one is held for manual review."""
+    REFUNDED = "refunded"
+    """Paid, and refunded in full."""
+    EXPIRED = "expired"
+    """Not paid, and the request's deadline has passed on the ledger."""
+
+    def __bool__(self) -> bool:
+        return self is RequestState.PAID
+
+
+@dataclass(frozen=True, slots=True)
+class RequestPayment:
+    """One settled payment that names the request. Amounts are in the payment's asset."""
+
+    entry: Entry
+    verdict: RequestVerdict
+    """`PAID` if it pays the request; otherwise why it does not, such as `PAID_TWICE`."""
+    refunded: Decimal
+    refunding: Decimal
+    """The total of refunds that are held for manual review."""
+    refundable: Decimal
+
+    def __bool__(self) -> bool:
+        return bool(self.verdict) and self.refundable > 0
+
+
+@dataclass(frozen=True, slots=True)
+class RequestStatus:
+    """What has happened to a payment request. True in a boolean context only if `state` is paid.
+
+    The amounts are in the request's asset, and count only the payments that pay the request.
+    """
+
+    state: RequestState
+    asset: str
+    processing: Decimal
+    paid: Decimal
+    refunded: Decimal
+    refunding: Decimal
+    refundable: Decimal
+    payments: tuple[RequestPayment, ...]
+    """Every settled payment that names the request, oldest first, including wrong ones."""
+    height: int
+    """The newest block that the books service had indexed."""
+
+    def __bool__(self) -> bool:
+        return bool(self.state)
+
+    @property
+    def paid_by(self) -> str | None:
+        """The position of the first payment that pays the request, or None."""
+        return next((each.entry.place for each in self.payments if each.verdict), None)
+
+
+async def request_status(
+    wallet: Settling, request: PaymentRequest, receipts: bool, timeout_s: float | None
+) -> RequestStatus:
+    """See `Wallet.request_status`."""
+    found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
+    refunds: list[tuple[int, int]] = []
+    for begin in range(0, len(found.entries), LOOKUPS_MAX):
+        entries = found.entries[begin : begin + LOOKUPS_MAX]
+        refunds += await asyncio.gather(
+            *(refunded_minor(wallet, entry, timeout_s) for entry in entries)
+        )
+    payments: list[RequestPayment] = []
+    paid_by: str | None = None
+    for entry, (settled_minor, held_minor) in zip(found.entries, refunds, strict=True):
+        verdict = request.verdict(entry, paid_by)
+        paid_by = paid_by or (entry.place if verdict else None)
+        refunded = _amount(wallet, settled_minor, entry.asset)
+        refunding = _amount(wallet, held_minor, entry.asset)
+        refundable = max(entry.moved - refunded - refunding, _amount(wallet, 0, entry.asset))
+        payments.append(RequestPayment(entry, verdict, refunded, refunding, refundable))
+    return _status(wallet, request, found, payments)
+
+
+def _status(
+    wallet: Settling,
+    request: PaymentRequest,
+    found: RequestPayments,
+    payments: Sequence[RequestPayment],
+) -> RequestStatus:
+    processing_minor = sum(
+        int(each.amount_minor)
+        for each in found.processing
+        if each.asset == request.asset and request.amount_minor in (0, int(each.amount_minor))
+    )
+    valid = [each for each in payments if each.verdict]
+    zero = _amount(wallet, 0, request.asset)
+    refunding = sum((each.refunding for each in valid), zero)
+    refundable = sum((each.refundable for each in valid), zero)
+    if refundable:
+        state = RequestState.PAID
+    elif processing_minor and (request.several or not valid):
+        state = RequestState.PROCESSING
+    elif valid:
+        state = RequestState.REFUNDING if refunding else RequestState.REFUNDED
+    else:
+        has_ended = found.as_of.time_ms > request.until_ms
+        state = RequestState.EXPIRED if has_ended else RequestState.OPEN
+    return RequestStatus(
+        state=state,
+        asset=request.asset,
+        processing=_amount(wallet, processing_minor, request.asset),
+        paid=sum((each.entry.moved for each in valid), zero),
+        refunded=sum((each.refunded for each in valid), zero),
+        refunding=refunding,
+        refundable=refundable,
+        payments=tuple(payments),
+        height=found.as_of.height,
+    )
+
+
+def _amount(wallet: Settling, minor: int, asset: str) -> Decimal:
+    return Decimal(wallet.terms.text(minor, asset))

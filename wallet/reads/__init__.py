@@ -1,0 +1,1 @@
+"""Read-only requests to nodes: balances, outcomes, status and the protocol level."""

@@ -1,0 +1,1 @@
+"""Submits transactions and determines their outcome: retries and idempotency."""

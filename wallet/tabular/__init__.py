@@ -1,0 +1,1 @@
+"""Reads and writes CSV, xlsx and ods tables, without I/O."""

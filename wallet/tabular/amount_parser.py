@@ -1,0 +1,138 @@
+"""Turns amounts as people and spreadsheets write them into the one spelling that `money.parse_amount` accepts.
+
+Decided here: whether a file writes decimals with a point or with a comma. One cell often does not show it (1.250 may
+be 1250 or 1.25), so the whole column is examined; an amount that remains ambiguous is refused. Not here: how many
+decimals an asset has.
+"""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+_BLANKS: Final = " \u00a0\u2009\u202f'’"
+"""Characters that may separate thousands, in Swiss and SI style among others."""
+
+_WRITTEN: Final = re.compile(rf"([^\d.,+()#-]*)(\d[\d.,{_BLANKS}]*?)([^\d.,]*)")
+_SHORTENED: Final = re.compile(r"\d([.,]\d+)?[Ee][+-]?\d+")
+_DOLLARS: Final = ("USD", "AUD", "CAD", "HKD", "MXN", "NZD", "SGD", "TWD")
+_CURRENCIES: Final = {
+    "€": ("EUR",), "£": ("GBP",), "¥": ("JPY", "CNY"), "￥": ("JPY", "CNY"), "円": ("JPY",), "元": ("CNY",),
+    "$": _DOLLARS, "US$": ("USD",), "R$": ("BRL",),
+    "Fr.": ("CHF",), "SFr.": ("CHF",), "kr": ("DKK", "NOK", "SEK", "ISK"), "kr.": ("DKK",), "zł": ("PLN",), "Kč": ("CZK",),
+    "Ft": ("HUF",), "lei": ("RON",), "₺": ("TRY",), "₽": ("RUB",), "₴": ("UAH",), "₪": ("ILS",), "₹": ("INR",), "₩": ("KRW",),
+    "₫": ("VND",), "฿": ("THB",), "₱": ("PHP",), "₦": ("NGN",), "RM": ("MYR",), "Rp": ("IDR",), "R": ("ZAR",),
+    "Euro": ("EUR",), "Euros": ("EUR",), "Dollar": _DOLLARS, "Dollars": _DOLLARS, "Yen": ("JPY",), "Franken": ("CHF",), "Pounds": ("GBP",),
+}  # fmt: skip
+"""What spreadsheets and people write beside amounts."""
+_IN_ANY_CASE: Final = {unit.casefold(): assets for unit, assets in _CURRENCIES.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class DecimalSign:
+    """The decimal sign of a file, and the line and text of the amount that proves it. `mark` is empty if none does."""
+
+    mark: str = ""
+    line: int = 0
+    text: str = ""
+
+
+def decimal_sign(amounts: Iterable[tuple[int, str]]) -> DecimalSign:
+    """Return the decimal sign that some amount proves; `amounts` are (line, text). A point outweighs a comma, since
+    it is the documented sign."""
+    found = DecimalSign()
+    for line, text in amounts:
+        mark = _shown(text)
+        if mark == ".":
+            return DecimalSign(mark, line, text)
+        if mark and not found.mark:
+            found = DecimalSign(mark, line, text)
+    return found
+
+
+def plain_amount(
+    text: str, asset: str, decimals: int, sign: DecimalSign, *, shows_points: bool = False
+) -> str:
+    """Return the amount as digits with at most one point. Raises `Refused`, which says what is ambiguous and how to
+    write it instead.
+
+    `decimals` is the number that the asset has. `shows_points`: without any other evidence a point in this file is a
+    decimal point. A text that is no amount at all is returned unchanged.
+    """
+    if _SHORTENED.fullmatch(text):
+        sentence = (
+            f"{text!r} is a number that a spreadsheet has shortened: write out all its digits"
+        )
+        raise Refused(RejectReason.BAD_FIELD, sentence)
+    written = _WRITTEN.fullmatch(text)
+    if written is None:
+        return text
+    check_unit(text, (written[1] + written[3]).strip(), asset)
+    number = written[2].strip(_BLANKS)
+    if number.isdigit():
+        return number
+    mark = sign.mark or ("." if shows_points and "," not in number else "")
+    if not mark and "." not in number and "," not in number:
+        mark = "."
+    if not mark and decimals == 0:  # then it separates thousands
+        mark = "," if "." in number else "."
+    if not mark:
+        whole, _, thousandths = number.replace(",", ".").partition(".")
+        one, other = f"{whole}{thousandths}", f"{whole}.{thousandths}"
+        sentence = f"{text!r} may mean {one} or {other}, and no other amount in the file tells"
+        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: write {one}.00 or {other[:-1]}")
+    whole, _, fraction = number.partition(mark)
+    if _is_grouped(whole, mark) and (fraction.isdigit() or mark not in number):
+        digits = "".join(filter(str.isdigit, whole))
+        return f"{digits}.{fraction}" if fraction else digits
+    if sign.mark:
+        names = {".": "point", ",": "comma"}
+        sentence = f"{text!r} does not go with {sign.text!r} in line {sign.line}, which has a decimal {names[mark]}"
+        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: write all amounts in one way")
+    return text
+
+
+def _shown(text: str) -> str:
+    """Return the decimal sign that an amount proves by itself; empty if it could have either, or is not a valid
+    number."""
+    written = _WRITTEN.fullmatch(text)
+    number = written[2].strip(_BLANKS) if written else ""
+    points, commas = number.count("."), number.count(",")
+    if points > 1 and not commas:
+        return "," if _is_grouped(number, ",") else ""
+    if commas > 1 and not points:
+        return "." if _is_grouped(number, ".") else ""
+    mark = "." if number.rfind(".") > number.rfind(",") else ","
+    whole, _, fraction = number.rpartition(mark)
+    if not _is_grouped(whole, mark) or not fraction.isdigit():
+        return ""
+    undecided = len(fraction) == 3 and len(whole) <= 3 and not whole.startswith("0")
+    return "" if undecided else mark
+
+
+def _is_grouped(whole: str, mark: str) -> bool:
+    """Return whether the text is digits, or digits in groups of thousands (or of lakhs: 12,34,567) with one kind of
+    separator."""
+    if whole.isdigit():
+        return True
+    separators = set(whole) - set("0123456789")
+    if len(separators) != 1 or mark in separators:
+        return False
+    separator = separators.pop()
+    first, *others, last = whole.split(separator)
+    widths = {len(each) for each in others}
+    thousands = widths <= {3} or (widths == {2} and separator == ",")
+    return 1 <= len(first) <= 3 and len(last) == 3 and thousands
+
+
+def check_unit(text: str, unit: str, asset: str) -> None:
+    """Raise `Refused` if a currency beside the number is not the line's asset."""
+    unit = unit.strip("-–— ")  # in Switzerland a dash stands for no cents
+    if unit and unit.upper() != asset and asset not in _IN_ANY_CASE.get(unit.casefold(), ()):
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"{text!r} has {unit!r} beside the number, and the asset is {asset}: write the number alone",
+        )

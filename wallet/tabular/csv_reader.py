@@ -1,0 +1,151 @@
+"""Reads text files with a table in them, as people, spreadsheets and other systems save them (RFC 4180 and its common
+variants).
+
+Decided here: the encoding, the line ends, and how a line is split into cells for a given separator. Not here: which
+separator is right; the caller uses the table in which it finds its columns.
+"""
+
+import csv
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.tabular.code_pages import WESTERN
+from tallystick.wallet.tabular.rows import Row
+
+SEPARATORS: Final = (",", ";", "\t", "|")
+
+LINES_MAX: Final = 2**20
+"""Lines of a text file, including empty ones: as many as a spreadsheet has rows."""
+
+LINE_LENGTH_MAX: Final = 64 * 1024
+"""Characters in a line: twice the longest cell of a spreadsheet."""
+
+CELL_LINES_MAX: Final = 20
+"""Lines that one cell may have."""
+
+_MARKS: Final = {
+    b"\xef\xbb\xbf": "utf-8-sig",
+    b"\xff\xfe": "utf-16",
+    b"\xfe\xff": "utf-16",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class TextTable:
+    """A text file read with one separator."""
+
+    lines: list[str]
+    separator: str
+    first: int = 0
+    """Index of the line with which the table begins."""
+    name: str = ""
+    is_grid: bool = False
+    is_encoding_assumed: bool = False
+    """True if the file is not Unicode and was read as Windows-1252 because no encoding was named."""
+
+    @property
+    def shows_points(self) -> bool:
+        """True if commas separate the cells: a comma is then hardly the decimal sign as well."""
+        return self.separator == ","
+
+    def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
+        """Yield the rows: see `Table`. A quote that is not closed makes only its own line a fault, unless the
+        following lines close it. A cell of `one_line` must not enclose a separator then. Otherwise
+        one forgotten quote would hide all payments up to the next one."""
+        place = self.first
+        while place < len(self.lines):
+            line = self.lines[place]
+            number, place = place + 1, place + 1
+            if not line or line.isspace():
+                continue
+            if len(line) > LINE_LENGTH_MAX:
+                yield Row(number, (), fault=f"longer than {LINE_LENGTH_MAX} characters")
+                continue
+            try:
+                row = Row(number, next(self._cells([line])))
+            except csv.Error as error:
+                joined, more = self._joined(number, one_line)
+                row = joined or Row(
+                    number, (), fault=f"not CSV: {error}; check the quotes in this line"
+                )
+                place += more
+            if not row.is_blank:
+                yield row
+
+    def _joined(self, number: int, one_line: frozenset[int]) -> tuple[Row | None, int]:
+        """Return the row that begins in this line and ends in a later one, and how many further lines it has; (None,
+        0) if there is no such row."""
+        read = 0
+
+        def following() -> Iterator[str]:
+            nonlocal read
+            for line in islice(self.lines, number - 1, number - 1 + CELL_LINES_MAX):
+                read += 1
+                yield line + "\n"
+
+        try:
+            cells = next(self._cells(following()))
+        except csv.Error:
+            return None, 0
+        protected = (cell for place, cell in enumerate(cells) if place in one_line)
+        if any("\n" in cell and self.separator in cell for cell in protected):
+            return None, 0
+        return Row(number, cells), read - 1
+
+    def _cells(self, lines: Iterable[str]) -> Iterator[list[str]]:
+        return csv.reader(lines, delimiter=self.separator, skipinitialspace=True, strict=True)
+
+
+def text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
+    """Return the file read once with each possible separator.
+
+    `encoding` applies if the file is neither UTF-8 nor UTF-16; the default is Windows-1252. Raises
+    `Refused` if the file has too many lines, or is not valid in the named encoding.
+    """
+    text = _unicode_text(content)
+    is_assumed = text is None and not encoding
+    if text is None:
+        text = _decoded(content, encoding) if encoding else content.decode(WESTERN, "replace")
+    if text.count("\n") + text.count("\r") > 2 * LINES_MAX:
+        raise _too_long()
+    lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    if len(lines) > LINES_MAX:
+        raise _too_long()
+    declared = lines[0].strip().strip('"')
+    if declared[:4].lower() == "sep=":  # for Excel, which does not show this line
+        separator = lines[0].lstrip(' "')[4:5] or ","
+        return [TextTable(lines, separator, first=1, is_encoding_assumed=is_assumed)]
+    return [TextTable(lines, each, is_encoding_assumed=is_assumed) for each in SEPARATORS]
+
+
+def _too_long() -> Refused:
+    return Refused(RejectReason.BAD_FIELD, f"the file has more than {LINES_MAX} lines: split it")
+
+
+def _decoded(content: bytes, encoding: str) -> str:
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        message = f"line {line} is not valid {encoding}: name another encoding"
+    except (LookupError, ValueError):
+        message = f"unknown encoding {encoding!r}: use a name such as windows-1250 or iso-8859-2"
+    raise Refused(RejectReason.BAD_FIELD, message)
+
+
+def _unicode_text(content: bytes) -> str | None:
+    """Return the text of a UTF-8 or UTF-16 file; None for any other file."""
+    for mark, encoding in _MARKS.items():
+        if content.startswith(mark):
+            return content.decode(encoding, errors="replace")
+    if content[1:2] == b"\0" or content[:1] == b"\0":
+        encoding = "utf-16-le" if content[1:2] == b"\0" else "utf-16-be"
+        return content.decode(encoding, errors="replace")
+    try:
+        return content.decode("utf-8")
+    except UnicodeDecodeError:
+        return None

@@ -1,0 +1,76 @@
+"""Reads times as people and spreadsheets write them.
+
+Decided here: a day without a time lasts until its end, and whether 03/04 is in March or in April is never guessed. Not here: what the local
+time is; the caller tells.
+"""
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime, time, timedelta
+from typing import Final, TypeAlias
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+Local: TypeAlias = Callable[[datetime], datetime]
+"""Gives a time without an offset the one that it has at the caller's place."""
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_ISO_DAY: Final = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}")
+_DAY: Final = re.compile(r"([0-9]{1,2})([./-])([0-9]{1,2})\2([0-9]{4})(?:[ T]+(.+))?")
+_YEAR_FIRST: Final = re.compile(r"([0-9]{4})([./])([0-9]{1,2})\2([0-9]{1,2})\.?")
+_MISTAKEN: Final = range(36_526, 2_600_000_000)
+"""Numbers that are rather a spreadsheet's count of days (from the year 2000 on), a day such as 20270331, or seconds since 1970."""
+_END_OF_DAY: Final = time(23, 59, 59, 999_000)
+
+
+def moment_ms(text: str, local: Local | None = None) -> int:
+    """Return milliseconds since 1970 from such a number, or from a day or time: 2027-03-31, 31.03.2027 16:00, 2027-03-31T16:00:00+01:00.
+    Raises `Refused` for what can be read in two ways."""
+    if text.isascii() and text.isdigit():
+        value = int(text)
+        if value in _MISTAKEN:
+            raise _refused(
+                f"{text!r} counts milliseconds, so it is a time in January 1970: if it is a date, write it as in 2027-03-31"
+            )
+    else:
+        moment = _moment(text)
+        if moment.tzinfo is None:
+            if local is None:
+                raise _refused(f"{text!r} lacks its offset from UTC: add Z or +01:00")
+            moment = local(moment)
+        value = (moment - _EPOCH) // timedelta(milliseconds=1)
+    if not 1 <= value <= bounds.TIME_MS_MAX:
+        raise _refused(f"{text!r} is out of range")
+    return value
+
+
+def _moment(text: str) -> datetime:
+    plain = _with_year_first(text)
+    try:
+        moment = datetime.fromisoformat(plain)
+    except ValueError:
+        raise _refused(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
+    return datetime.combine(moment, _END_OF_DAY) if _ISO_DAY.fullmatch(plain) else moment
+
+
+def _with_year_first(text: str) -> str:
+    """Return 31.3.2027 as 2027-03-31, and anything else as it is. With slashes or dashes the month may stand first."""
+    if found := _YEAR_FIRST.fullmatch(text):  # as in East Asia and Hungary
+        return f"{found[1]}-{int(found[3]):02}-{int(found[4]):02}"
+    found = _DAY.fullmatch(text)
+    if found is None:
+        return text
+    day, month, year = int(found[1]), int(found[3]), found[4]
+    if found[2] != ".":
+        if day != month and day <= 12 and month <= 12:
+            readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
+            raise _refused(f"{text!r} may be {readings}: write it in that way")
+        if month > 12:
+            day, month = month, day
+    return f"{year}-{month:02}-{day:02}" + (f"T{found[5]}" if found[5] else "")
+
+
+def _refused(sentence: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, sentence)

@@ -1,0 +1,1 @@
+"""HTTPS connections to nodes: endpoint selection, TLS pinning, tokens and responses."""

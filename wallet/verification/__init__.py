@@ -1,0 +1,1 @@
+"""Verifies responses, proof files and payee credentials against the genesis document."""

@@ -1,0 +1,166 @@
+"""Checks a badge against the root keys that its bank has today, as f+1 members tell them.
+
+Decided here: whose word counts, how long it is remembered, and what holds where nodes are too old to be asked. Not here: what a badge
+says (`core.payee_credential`).
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.genesis import ParticipantEntry
+from tallystick.wallet.core.payee_credential import (
+    Badge,
+    RootKeys,
+    bank_of,
+    check_signed,
+    is_signed,
+)
+from tallystick.wallet.errors import Denied, Unreachable, WalletError
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.responses import HexText, read_json
+from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.response_checks import Checker
+
+REMEMBERED_MS: Final = 60_000
+"""So long after a bank has replaced its keys, a wallet may still believe the old ones."""
+
+Remembered = dict[int, tuple[int, RootKeys]]
+"""By bank: when the nodes were asked, and what they said."""
+
+
+class _Answer(Struct, frozen=True):
+    keys: Annotated[tuple[HexText, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
+    threshold: Annotated[int, Meta(ge=1)]
+
+
+class Badges:
+    """Checks badges for one wallet."""
+
+    def __init__(
+        self, endpoints: Endpoints, checker: Checker, digester: Digester, now_ms: Callable[[], int]
+    ) -> None:
+        self._endpoints = endpoints
+        self._checker = checker
+        self._digester = digester
+        self._now_ms = now_ms
+        self.remembered: Remembered = {}
+        """Wallets of one network may share it."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._locks: dict[int, asyncio.Lock] = {}
+
+    async def check(self, badge: Badge, timeout_s: float | None = None) -> None:
+        """Raise `NotSent` unless today's keys of its bank have signed the badge, `Unreachable` if too few members tell them in time.
+
+        Concurrent calls take turns and reuse the first response. If each queried all nodes, the TLS
+        handshakes alone could exceed the timeouts.
+        """
+        bank = bank_of(self._checker.genesis, badge.bank)
+        if self._is_known(badge):
+            return
+        limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
+        until_s, lock = time.monotonic() + limit_s, self._lock(bank.id)
+        try:
+            async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
+                await lock.acquire()
+        except TimeoutError:
+            raise _unreachable(bank, "an earlier query is still waiting for them") from None
+        try:
+            if self._is_known(badge):
+                return
+            now_ms = self._now_ms()
+            keys = await self._keys_of(bank, until_s)
+            self.remembered[bank.id] = now_ms, keys
+        finally:
+            lock.release()
+        check_signed(badge, bank.name, keys, self._digester)
+
+    def _is_known(self, badge: Badge) -> bool:
+        """Return whether recently fetched keys of its bank have signed the badge."""
+        if badge.bank not in self.remembered:
+            return False
+        asked_ms, keys = self.remembered[badge.bank]
+        is_recent = 0 <= self._now_ms() - asked_ms < REMEMBERED_MS
+        return is_recent and is_signed(badge, keys, self._digester)
+
+    def _lock(self, bank: int) -> asyncio.Lock:
+        """Return the lock for one bank's query. A forked process has another event loop."""
+        if self._loop is not (loop := asyncio.get_running_loop()):
+            self._loop, self._locks = loop, {}
+        return self._locks.setdefault(bank, asyncio.Lock())
+
+    async def _keys_of(self, bank: ParticipantEntry, until_s: float) -> RootKeys:
+        """Return the bank's keys, retrying until `until_s` on the monotonic clock."""
+        patience = self._endpoints.patience
+        question, pause_s = _Question(self._endpoints, self._checker, bank), patience.pause_s
+        while (keys := await question.ask()) is None:
+            if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
+                raise _unreachable(bank, question.silence)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, patience.pause_s_max)
+        return keys
+
+
+def _unreachable(bank: ParticipantEntry, why: str) -> Unreachable:
+    return Unreachable(
+        f"Nothing was sent: too few members say which keys {bank.name} has today ({why})",
+        hint="Make the same call again once they answer.",
+    )
+
+
+class _Question:
+    """Asks all nodes for one bank's keys, and notes who said what by TLS key."""
+
+    def __init__(self, endpoints: Endpoints, checker: Checker, bank: ParticipantEntry) -> None:
+        self._endpoints = endpoints
+        self._bank = bank
+        self._voices = Voices(checker, endpoints)
+        self._said: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
+        self._too_old: set[bytes] = set()
+        self._denials: dict[bytes, Denied] = {}
+        self.silence = "they differ"
+
+    async def ask(self) -> RootKeys | None:
+        """Return the keys that f+1 members name; None if there are none yet. `Denied` if f+1 do not take this token."""
+        asking = [asyncio.create_task(self._one(each)) for each in self._endpoints.ordered()]
+        try:
+            for answered in asyncio.as_completed(asking):
+                await answered
+                for keys, who in self._said.items():
+                    if self._voices.suffice(who):
+                        return keys
+        finally:
+            for task in asking:
+                task.cancel()
+        if self._voices.suffice(self._denials.keys()):
+            raise next(iter(self._denials.values()))
+        # Nodes of an older release cannot tell. Then genesis counts, unless a single node knows other keys.
+        first = RootKeys.of(self._bank)
+        agreeing = self._too_old | self._said.get(first, set())
+        return first if self._said.keys() <= {first} and self._voices.suffice(agreeing) else None
+
+    async def _one(self, endpoint: Endpoint) -> None:
+        try:
+            async with self._endpoints.anew(endpoint) as way:
+                answer = await self._endpoints.call(way, "GET", f"/v1/banks/{self._bank.id}/keys")
+        except Silent as silent:
+            self._endpoints.silent(endpoint, silent)
+            self.silence = str(silent)
+            return
+        if answer.status == 404:
+            self._too_old.add(answer.key)
+            return
+        try:
+            told = read_json(answer, _Answer)
+            keys = RootKeys(frozenset(map(bytes.fromhex, told.keys)), told.threshold)
+            self._said[keys].add(answer.key)
+        except Denied as denied:
+            self._denials[answer.key] = denied
+        except WalletError as error:
+            self.silence = f"{answer.node}: {error.sentence}"

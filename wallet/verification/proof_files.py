@@ -1,0 +1,100 @@
+"""Reads files of evidence for apps. As `network.proofs.json_format`, but raises the SDK's own error."""
+
+from dataclasses import replace
+from decimal import Decimal
+
+from tallystick.network.proofs import json_format, verifier
+from tallystick.network.proofs.non_inclusion import Absence
+from tallystick.network.proofs.payment_details import Account
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.receipts import Receipt
+from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.errors import BadProof
+
+
+def receipt_from_bytes(data: bytes) -> Receipt:
+    """The receipt in a file's content, not verified yet (`verify_receipt`). `BadProof` if it is not a receipt or was changed."""
+    try:
+        return json_format.receipt_from_bytes(data)
+    except Refused as refused:
+        raise BadProof(refused.reason, refused.detail, **refused.facts) from None
+
+
+def absence_from_bytes(data: bytes) -> Absence:
+    """The absence in a file's content, not verified yet (`verify_absence`). `BadProof` if it is not an absence or was changed."""
+    try:
+        return json_format.absence_from_bytes(data)
+    except Refused as refused:
+        raise BadProof(refused.reason, refused.detail, **refused.facts) from None
+
+
+def verify_receipt(
+    receipt: Receipt,
+    genesis: Genesis,
+    *,
+    payee: Account | None = None,
+    payer: Account | None = None,
+    amount: str | Decimal | None = None,
+    asset: str | None = None,
+    reference: PaymentId | bytes | str | None = None,
+    request: PaymentRequest | str | None = None,
+) -> Verdict:
+    """Verify a receipt offline, against the genesis document.
+
+    A genuine receipt may belong to another payment, or to a rejected one. If any expectation is
+    given, `ok` also requires that the payment has settled and matches it.
+
+    Args:
+        receipt: The receipt to verify.
+        genesis: The network's genesis document.
+        payee: The expected payee, as 20 bytes or 40 hex digits.
+        payer: The expected payer, in the same form.
+        amount: The expected amount, as text such as "12.50" or as a `Decimal`.
+        asset: The expected asset code.
+        reference: The expected payment id, as text or 32 bytes.
+        request: The payment request that the payment must pay, or its text.
+
+    Returns:
+        The verdict. It is true only if the receipt is genuine, settled and as expected.
+
+    Raises:
+        NotSent: `request` is not the text of a payment request.
+    """
+    verdict = verifier.verify_receipt(
+        receipt, genesis, payee=payee, payer=payer, amount=amount, asset=asset, reference=reference
+    )
+    return verdict if request is None else matched_to_request(verdict, receipt, request)
+
+
+def matched_to_request(
+    verdict: Verdict, receipt: Receipt, request: PaymentRequest | str
+) -> Verdict:
+    """Extend a receipt's verdict by the check that its payment pays the request."""
+    asked = PaymentRequest.read(request) if isinstance(request, str) else request
+    if not verdict.ok:
+        return verdict
+
+    def check() -> str:
+        payment = verdict.payment
+        if payment is None or not verdict:
+            raise Refused(RejectReason.BAD_PROOF, "the receipt does not prove a settled payment")
+        names_it = named_by(decode(receipt.transaction)) == asked.commitment
+        expect(names_it, "the payment does not name this request")
+        expect(payment.payee == asked.payee, "the payment went to another account")
+        expect(payment.asset == asked.asset, f"the payment is not in {asked.asset}")
+        is_exact = asked.amount_minor in (0, payment.amount_minor)
+        expect(is_exact, f"{payment.amount} {payment.asset} is not the requested amount")
+        is_in_time = receipt.block.header.time_ms <= asked.until_ms
+        expect(is_in_time, "the payment settled after the request expired")
+        return f"the payment pays the request for {asked.reference}"
+
+    checks = verdict.checks + run([("request", check)])
+    if not checks[-1].ok:
+        return Verdict(False, EXIT_NOT_VERIFIED, checks)
+    return replace(verdict, checks=checks)

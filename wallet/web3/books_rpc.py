@@ -1,0 +1,101 @@
+"""Asks the books of a network in Ethereum's JSON-RPC: the first of them that answers suffices."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from tallystick.network.ethereum.errors import UNAVAILABLE, RpcError
+from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
+from tallystick.wallet.history.books_http import ANSWER_S, NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.transport.endpoints import HttpAnswer, Silent
+from tallystick.wallet.transport.responses import problem_of, read_json
+
+if TYPE_CHECKING:
+    from tallystick.wallet.transport.endpoints import Endpoints
+    from tallystick.wallet.verification.response_checks import Checker
+
+PATH: Final = "/v1/ethereum"
+
+
+class EthereumBooks:
+    """For one wallet."""
+
+    def __init__(
+        self, endpoints: "Endpoints", checker: "Checker", height: Callable[[], Awaitable[int]]
+    ) -> None:
+        """`height`: asks the nodes how high the ledger is; used once, so that nothing is missed that happened before the first question."""
+        self._endpoints = endpoints
+        self._checker = checker
+        self._height = height
+        self._begun = -1
+
+    async def ask(self, method: str, params: Any, *, newest: bool = False) -> Any:
+        """The result. `newest`: from books that know every block that this wallet knows, for which it may wait. `RpcError`, or a
+        `WalletError` if none of them answers."""
+        if not self._endpoints.all:
+            raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        body = msgspec.json.encode(request)
+        path = f"{PATH}?min_height={await self._least() if newest else 0}"
+        until_s = time.monotonic() + self._endpoints.patience.unreachable_s
+        while True:
+            try:
+                return await self._first(path, body)
+            except RpcError as error:
+                if error.code != UNAVAILABLE or time.monotonic() > until_s:
+                    raise
+            await asyncio.sleep(self._endpoints.patience.pause_s)
+
+    async def _least(self) -> int:
+        if self._begun < 0:
+            self._begun = await self._height()
+        return max(self._begun, self._checker.height)
+
+    async def _first(self, path: str, body: bytes) -> Any:
+        """The result of the first one that has one."""
+        trouble: Exception | None = None
+        for endpoint in self._endpoints.ordered():
+            try:
+                answer = await self._endpoints.call(
+                    endpoint, "POST", path, body=body, timeout_s=ANSWER_S
+                )
+                found = _result(answer)
+            except Silent as silent:
+                self._endpoints.silent(endpoint, silent)
+                trouble = trouble or Unreachable(f"The books do not answer: {silent}")
+            except RpcError as error:
+                self._endpoints.well(endpoint)
+                if error.code != UNAVAILABLE:
+                    raise
+                trouble = error
+            except WalletError as error:
+                self._endpoints.failed(endpoint, error.sentence)
+                trouble = trouble or error
+            else:
+                self._endpoints.well(endpoint)
+                return found
+        raise trouble or Unreachable("The books do not answer.")
+
+    async def get(self, path: str) -> HttpAnswer:
+        """The answer of the first one that gives any."""
+        for endpoint in self._endpoints.ordered():
+            try:
+                return await self._endpoints.call(endpoint, "GET", path)
+            except Silent as silent:
+                self._endpoints.silent(endpoint, silent)
+        raise Unreachable("The books do not answer.")
+
+
+def _result(answer: HttpAnswer) -> Any:
+    if answer.status != 200:
+        raise problem_of(answer)
+    document = read_json(answer, dict[str, Any])
+    error = document.get("error")
+    if error is None:
+        return document.get("result")
+    if not isinstance(error, dict) or not isinstance(error.get("code"), int):
+        raise Untrusted(f"{answer.node} gave an error without a code")
+    raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))
