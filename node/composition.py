@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.app import make_app
-from tallystick.node.api.credential_expiry import expiring_of_node, watch_expiring
+from tallystick.node.api.credential_expiry import expiring_of_node
 from tallystick.node.api.dependencies import ApiParts, Network
 from tallystick.node.api.fraud_client import ScoredPayments, asking
 from tallystick.node.api.metrics import Meters
@@ -64,7 +64,7 @@ from tallystick.node.runtime.signature_workers import (
     process_verifiers,
     thread_verifiers,
 )
-from tallystick.node.runtime.telemetry import Telemetry, configure_logging
+from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.upgrade_readiness import Readiness
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.encrypted_store import SealedStore
@@ -74,8 +74,10 @@ from tallystick.node.storage.key_rotation import Rekeying, not_yet
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
 from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.expiry_monitor import watch_expiring
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.version import release
+from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import EXIT_HALTED, Part, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.server.config import toml_fault
 
 Role = Literal["member", "observer"]
 Verifiers = Literal["inline", "threads", "processes"]
@@ -336,14 +337,6 @@ def text_of(data: bytes) -> str:
     if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return data.decode("utf-16")
     return data.decode("utf-8-sig")
-
-
-def toml_fault(error: ValueError) -> str:
-    """Return the message of a TOML parse error, with clearer wording for a duplicate setting."""
-    said = str(error)
-    if said.startswith("Cannot overwrite a value"):
-        return said.replace("Cannot overwrite a value", "a setting is defined twice", 1)
-    return said
 
 
 def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:

@@ -19,7 +19,7 @@ from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair
 from tallystick.node.maintenance.verify.findings import EXIT_DIVERGED, Progress
 from tallystick.node.preflight import genesis_of
 from tallystick.node.runtime.clock import WallClock
-from tallystick.node.runtime.telemetry import configure_logging
+from tallystick.server.process.log_setup import configure_logging
 
 
 def repair_ledger(

@@ -52,7 +52,7 @@ def check(config: Config, as_json: Json = False) -> None:
     there is any problem, even one that affects only a peer.
     """
     from tallystick.cli.node.config_check import look
-    from tallystick.node.runtime.telemetry import configure_logging
+    from tallystick.server.process.log_setup import configure_logging
 
     settings = settings_of(config, as_json)
     configure_logging(settings.name, "error")
@@ -171,7 +171,7 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 def _run(
     compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
 ) -> None:
-    from tallystick.node.runtime.telemetry import LOG, configure_logging
+    from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.log_writer import LogOutput, let_go_of_output
     from tallystick.server.process.supervisor import run_process
 

@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, TURNS
-from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.parameters import path_bytes
 
 _PLACE: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 

@@ -22,7 +22,7 @@ from tallystick.node.api import (
 from tallystick.node.api.cpu_throttle import Turns
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
 from tallystick.server.http.middleware import Front, Handler, make_frame
-from tallystick.server.http.openapi import openapi_document
+from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
 
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
@@ -68,7 +68,5 @@ def make_app(
     app[TURNS] = Turns()
     app[block_feed.WAITING] = set()
     app.on_shutdown.append(block_feed.end_waits)
-    app[status_handlers.OPENAPI] = status_handlers.encode_document(
-        openapi_document(routes, parts.version)
-    )
+    app[OPENAPI] = encode_document(openapi_document(routes, parts.version))
     return app

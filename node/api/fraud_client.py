@@ -9,18 +9,18 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Annotated, Final, Protocol
+from typing import Final, Protocol
 
 import aiohttp
 import msgspec
 import structlog
-from msgspec import Meta, Struct
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.network.proofs.governance_records import ROLE, RULES_KEY, SERVICES, role_key
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import Attest, Payment, Subject
 from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
 from tallystick.node.api.ports import AccountView, Ledger, Submitter
@@ -34,7 +34,6 @@ LEFT_MIN_S: Final = 0.5
 TOGETHER_MAX: Final = 40
 """Payments of several requests in one question: the service scores so many in time."""
 ANSWER_BYTES_MAX: Final = 2**20
-PATH: Final = "/v1/scores"
 _WORDS_MAX: Final = 200
 _SECONDS: Final = (0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05)
 
@@ -49,14 +48,6 @@ class Rules(Protocol):
 
     def speaker(self) -> bytes | None:
         """Return the account whose scores count; None if nobody has the role."""
-
-
-class Question(Struct, frozen=True):
-    """What a node sends, in msgpack. The answer is a list of signed transactions `Attest`."""
-
-    now_ms: Annotated[int, Meta(ge=0, lt=2**53)]
-    """The node's clock: a ledger without payments has no newer time than its last block."""
-    payments: list[bytes]
 
 
 class ScoredSubmitter:

@@ -24,7 +24,7 @@ from tallystick.network.proofs.receipts import Receipt, Status, for_customer, wi
 from tallystick.network.proofs.state_records import APPOINTED, TIER_KEY, key_of, record_to_bytes
 from tallystick.network.proofs.verifier import ACCOUNT_KEY
 from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import RejectReason
@@ -39,8 +39,8 @@ from tallystick.node.api.submission import body_of, read_body
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.parameters import path_bytes, query_bytes
 
-_HEX = re.compile(r"[0-9a-fA-F]*")
 _UNTIL_MS = re.compile(r"[0-9]{1,16}")
 _HEIGHT_MAX: Final = 2**63 - 1
 
@@ -407,26 +407,6 @@ def _is_own(principal: Principal, account: AccountId, record: AccountView | None
     if principal.is_customer:
         return account in principal.accounts
     return record is not None and record.participant == principal.participant is not None
-
-
-def path_bytes(request: web.Request, name: str, length: int) -> bytes:
-    """Return the path's hex parameter, of exactly `length` bytes. Raises `Refused(BAD_REQUEST)` if it is not that."""
-    return _bytes_of(
-        name, present(request.match_info.get(name), "a route without its parameter"), length
-    )
-
-
-def query_bytes(request: web.Request, name: str, length: int) -> bytes | None:
-    """Return the query's hex parameter, or None if it is absent."""
-    text = request.query.get(name)
-    return None if text is None else _bytes_of(name, text, length)
-
-
-def _bytes_of(name: str, text: str, length: int) -> bytes:
-    digits = text.removeprefix("0x")
-    if len(digits) != 2 * length or not _HEX.fullmatch(digits):
-        raise Refused(RejectReason.BAD_REQUEST, f"{name} is {length} bytes of hex.")
-    return bytes.fromhex(digits)
 
 
 def _model(model: BaseModel) -> web.Response:

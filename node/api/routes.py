@@ -11,13 +11,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.route import Route
 
 _SUBMITTERS = frozenset({Scope.SUBMIT})
 _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _ACCOUNT_READERS = _READERS | {Scope.READ_ACCOUNTS}
 _ALL_READERS = frozenset({Scope.READ_ALL})
-METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})
 _ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
 """Scopes that may read what the whole network shares, such as genesis and checkpoints."""
 _OPERATORS = frozenset({Scope.OPERATE})
@@ -80,6 +80,7 @@ ROUTES: tuple[Route, ...] = (
             RejectReason.NOT_READY,
         ),
         served_by_observer=False,
+        short_response=schemas.ShortTransactionsResponse,
     ),
     Route(
         "receipt",

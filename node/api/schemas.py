@@ -13,11 +13,7 @@ from msgspec import Struct
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
 from tallystick.server import bounds
-
-HexIn: TypeAlias = Annotated[str, StringConstraints(pattern=r"^(0x)?([0-9a-fA-F]{2})+$")]
-Hex: TypeAlias = Annotated[str, StringConstraints(pattern=r"^([0-9a-f]{2})*$")]
-Document: TypeAlias = dict[str, Any]
-"""A JSON object with a format of its own (receipt, genesis, proof)."""
+from tallystick.server.http.schemas import Document, Hex, HexIn
 
 
 class _Model(BaseModel):
@@ -361,21 +357,6 @@ class ReadyResponse(_Model):
 
     ready: bool
     missing: list[str]
-
-
-class Problem(BaseModel):
-    """RFC 9457 problem+json; further members are facts about the refusal."""
-
-    model_config = ConfigDict(extra="allow")
-
-    type: str
-    title: str
-    status: int
-    detail: str
-    code: str
-    retryable: bool
-    request_id: str | None = None
-    """As in the header X-Request-Id and in the node's log."""
 
 
 def plain(value: object) -> Any:

@@ -7,7 +7,6 @@ and it has not halted.
 
 from collections.abc import Sequence
 
-import msgspec
 import structlog
 from aiohttp import web
 
@@ -19,15 +18,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, ApiParts
 from tallystick.node.api.diagnostics import lag
-from tallystick.node.api.metrics import metrics_answer
 from tallystick.node.api.ports import StatusView
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.metrics import metrics_answer
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.openapi import OPENAPI
 
 log = structlog.get_logger("tallystick.operations")
-
-OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
-"""The encoded document for the routes that this app serves, made once."""
 
 
 def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
@@ -186,8 +183,3 @@ async def metrics(request: web.Request) -> web.Response:
 async def openapi(request: web.Request) -> web.Response:
     """Route `openapi`: the description of this API."""
     return web.Response(body=request.app[OPENAPI], content_type="application/json")
-
-
-def encode_document(document: object) -> bytes:
-    """Return the document as JSON bytes."""
-    return msgspec.json.encode(document)

@@ -11,7 +11,7 @@ import msgspec
 import uvloop
 
 from benches.load import Load, percentile, serve, take
-from tallystick.node.api.fraud_client import PATH, Question
+from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.process.supervisor import tune_collector
 
 BATCH = 100

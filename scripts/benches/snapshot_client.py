@@ -26,7 +26,7 @@ from tallystick.node.core.messages import (
 from tallystick.node.maintenance.join.snapshot_download import HEIGHT_MAX
 from tallystick.node.maintenance.peer_client import PeerAnswers
 from tallystick.node.runtime.clock import WallClock
-from tallystick.node.runtime.telemetry import configure_logging
+from tallystick.server.process.log_setup import configure_logging
 
 
 class Newcomer:

@@ -24,7 +24,6 @@ from tallystick.network.wire.errors import (
     present,
 )
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.metrics import RequestMeters
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import cors, request_ids
@@ -42,6 +41,7 @@ from tallystick.server.http.error_responses import (
     unavailable_problem,
     unread_problem,
 )
+from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.route import Route
 from tallystick.server.ratelimit.quotas import Quotas
 

@@ -5,11 +5,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+import msgspec
+from aiohttp import web
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
-from tallystick.node.api import schemas
-from tallystick.server.http import request_ids
+from tallystick.server.http import request_ids, schemas
 from tallystick.server.http.error_responses import CONTENT_TYPE, status_of
 from tallystick.server.http.route import Route
 
@@ -167,9 +168,8 @@ def _responses(route: Route) -> dict[str, Any]:
 def _good(route: Route, kind: str) -> dict[str, Any]:
     """Return the schema of a successful answer with this content type."""
     if kind == "application/json":
-        if route.name == "submit":
-            short = _ref(schemas.ShortTransactionsResponse)
-            return {"schema": {"anyOf": [_ref(schemas.TransactionsResponse), short]}}
+        if route.response is not None and route.short_response is not None:
+            return {"schema": {"anyOf": [_ref(route.response), _ref(route.short_response)]}}
         return {"schema": {"type": "object"} if route.response is None else _ref(route.response)}
     schema = {"type": "string"}
     if kind == "application/msgpack":
@@ -189,8 +189,8 @@ def _schemas(routes: Sequence[Route]) -> dict[str, Any]:
             models.append((route.request, "validation"))
         if route.response is not None:
             models.append((route.response, "serialization"))
-        if route.name == "submit":
-            models.append((schemas.ShortTransactionsResponse, "serialization"))
+        if route.short_response is not None:
+            models.append((route.short_response, "serialization"))
     _, definitions = models_json_schema(models, ref_template=_REF)
     found: dict[str, Any] = definitions["$defs"]
     return found
@@ -198,3 +198,12 @@ def _schemas(routes: Sequence[Route]) -> dict[str, Any]:
 
 def _ref(model: type[BaseModel]) -> dict[str, str]:
     return {"$ref": _REF.format(model=model.__name__)}
+
+
+OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
+"""The encoded document for the routes that this app serves, made once."""
+
+
+def encode_document(document: object) -> bytes:
+    """Return the document as JSON bytes."""
+    return msgspec.json.encode(document)

@@ -48,6 +48,9 @@ class Route:
     """True for a stream. The number of streams has a bound of its own, and their duration says nothing about the
     server's speed."""
 
+    short_response: type[BaseModel] | None = None
+    """A more compact alternative to `response` that the client can request."""
+
     def permits(self, scopes: frozenset[Scope]) -> bool:
         """Return whether somebody with these scopes may use the route."""
         if self.scopes is None or scopes & self.scopes:

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from tallystick.network.proofs.block_range import BlockRun
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.wire.blocks import Header, Result, link_of
 from tallystick.network.wire.ids import Link
-from tallystick.node.core.sync.block_ranges import BlockRun
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.config import toml_fault
+from tallystick.server.config import toml_fault
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.settings import PER_S_MAX, routes_in
 from tallystick.services.books.time_zones import zone_of

@@ -13,9 +13,9 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.node.api.credential_expiry import watch_expiring
-from tallystick.node.api.metrics import RequestMeters
+from tallystick.server.http.expiry_monitor import watch_expiring
 from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front
 from tallystick.server.http.request_ids import current
 from tallystick.server.http.version import release

@@ -18,7 +18,7 @@ from typing import Final
 import structlog
 
 from tallystick.common.background_tasks import in_background
-from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import Part, Supervisor, run_process
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database import Database, open_database

@@ -10,11 +10,11 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.node.api.metrics import RequestMeters
-from tallystick.node.runtime.telemetry import LOG, configure_logging
 from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front
 from tallystick.server.http.version import release
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Part, Supervisor, run_process
 from tallystick.server.ratelimit.quotas import Quotas

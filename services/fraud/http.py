@@ -7,7 +7,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.node.api.fraud_client import PATH, Question
+from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.services.fraud.health import Progress
 from tallystick.services.fraud.score_requests import Answers

@@ -19,7 +19,7 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import tune_collector
 from tallystick.services.books.database import write_once_up
 from tallystick.services.books.projection.table_generations import begin_books

@@ -19,13 +19,12 @@ from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas as common
-from tallystick.node.api.metrics import metrics_answer
-from tallystick.node.api.status_handlers import OPENAPI, encode_document
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.access_control import Gate
 from tallystick.server.http.error_responses import Voice
+from tallystick.server.http.metrics import metrics_answer
 from tallystick.server.http.middleware import PRINCIPAL, Front, Handler, make_frame
-from tallystick.server.http.openapi import About, openapi_document
+from tallystick.server.http.openapi import OPENAPI, About, encode_document, openapi_document
 from tallystick.server.http.route import Route
 from tallystick.server.http.version import release
 from tallystick.services.books.database import Database

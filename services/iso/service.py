@@ -24,11 +24,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.metrics import RequestMeters
-from tallystick.node.runtime.telemetry import LOG, configure_logging
 from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front, Handler
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import tune_collector
 from tallystick.server.ratelimit.quotas import Quotas

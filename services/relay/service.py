@@ -15,7 +15,7 @@ import uvloop
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.node.runtime.telemetry import LOG, configure_logging
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import tune_collector
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books

@@ -5,8 +5,9 @@ from typing import Protocol
 
 import msgspec
 
+from tallystick.network.proofs.block_range import GivenRun
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.sync.block_ranges import GivenRun, run_from
+from tallystick.node.core.sync.block_ranges import run_from
 
 
 class HasLedger(Protocol):

@@ -18,9 +18,9 @@ from prometheus_client import CollectorRegistry
 from sqlalchemy import Connection
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.node.api.metrics import RequestMeters
 from tallystick.server.http.credential_store import Credentials
 from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.api.app import AGAIN, VOICE, make_books_app

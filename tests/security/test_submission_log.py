@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import structlog
 
-from tallystick.node.runtime.telemetry import configure_logging
+from tallystick.server.process.log_setup import configure_logging
 from tests.security.stage import OTHER, OWN, Stage, transfer_of
 
 

@@ -11,7 +11,7 @@ import pytest
 import structlog
 
 from tallystick.node.core.effects import DiskBatch, Effects, Halt, Promise, TraceEvent
-from tallystick.node.runtime import telemetry
+from tallystick.server.process import log_setup
 from tallystick.server.process.log_writer import LogOutput
 from tests.shell.stage import Shell, frames
 from tests.shell.test_driver import A
@@ -45,8 +45,8 @@ def test_a_node_settles_and_halts_as_ever_while_its_log_cannot_be_written(
         return len(data)
 
     output = LogOutput(write)
-    log.setattr(telemetry, "LOG", output)
-    telemetry.configure_logging("bank-a", "debug")
+    log.setattr(log_setup, "LOG", output)
+    log_setup.configure_logging("bank-a", "debug")
     long = tuple(TraceEvent("prepare", {"height": each, "why": "x" * 1_000}) for each in range(50))
     vote = Effects(DiskBatch(1, {b"k": b"v"}), (Promise(None, b"vote"),), trace=long)
     shell = Shell(tmp_path, frames({b"p": vote, b"end": Effects(immediate=(Halt("a rule"),))}))

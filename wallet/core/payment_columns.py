@@ -13,7 +13,7 @@ from typing import Final
 
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.tx_builder import parse_account
-from tallystick.wallet.tabular.rows import Row, Table, bare
+from tallystick.wallet.tabular.rows import Row, Table, bare, letters_of
 
 REQUIRED: Final = ("id", "creditor", "amount", "asset")
 OPTIONAL: Final = ("account", "settle_by")
@@ -161,15 +161,6 @@ class Header:
 
     def missing(self) -> list[str]:
         return [name for name in REQUIRED if name not in self.names]
-
-
-def letters_of(position: int) -> str:
-    """Return a column's name in a spreadsheet: A for 1, AB for 28."""
-    letters = ""
-    while position:
-        position, place = divmod(position - 1, 26)
-        letters = chr(ord("A") + place) + letters
-    return letters
 
 
 def find_header(table: Table) -> Header | None:

@@ -26,7 +26,6 @@ from tallystick.wallet.core.payment_columns import (
     find_header,
     header_faults,
     hidden_faults,
-    letters_of,
     row_fault,
     slipped_decimals,
 )
@@ -36,7 +35,7 @@ from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, p
 from tallystick.wallet.tabular.cell_amounts import amount_in_cell
 from tallystick.wallet.tabular.date_parser import Local, moment_ms
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
-from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, bare
+from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, bare, letters_of
 
 __all__ = ["FILE_BYTES_MAX", "LINES_MAX", "OPTIONAL", "REQUIRED", "Fault", "Line", "PaymentFile", "parse"]  # fmt: skip
 

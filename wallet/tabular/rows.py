@@ -105,3 +105,12 @@ def bare(cell: str) -> str:
     if len(text) > 2 and text.startswith('="') and text.endswith('"'):
         return text[2:-1].strip()
     return text[1:].strip() if text.startswith("'") else text
+
+
+def letters_of(position: int) -> str:
+    """Return a column's name in a spreadsheet: A for 1, AB for 28."""
+    letters = ""
+    while position:
+        position, place = divmod(position - 1, 26)
+        letters = chr(ord("A") + place) + letters
+    return letters

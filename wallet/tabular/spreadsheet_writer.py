@@ -12,8 +12,8 @@ from html import escape
 from typing import Final, TypeAlias
 from zipfile import ZIP_DEFLATED, ZipFile
 
-from tallystick.wallet.core.payment_columns import letters_of
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
+from tallystick.wallet.tabular.rows import letters_of
 
 Cell: TypeAlias = str | int | Decimal
 """A `Decimal` is shown with all the decimals that it has."""

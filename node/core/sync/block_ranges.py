@@ -6,17 +6,14 @@ that has its own certificate. The earlier blocks are proven against that block's
 peaks are included. `services.books.sync.block_verifier` verifies a range.
 """
 
-from typing import Annotated, Final, Literal
+from typing import Final
 
 import msgspec
-from msgspec import Meta, Raw, Struct
+from msgspec import Raw, Struct
 
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
-from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused, present
-from tallystick.network.wire.ids import Height
-from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
@@ -27,52 +24,6 @@ RUN_BLOCKS: Final = 64
 """A range also ends after this many blocks. An empty block, as on an idle network, costs about as
 much as ten payments.
 """
-RUN_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum accepted size of a range. Blocks that a node fetched during catch-up share one
-certificate and must be served together: up to 64 blocks or 4 MB of transactions.
-"""
-
-
-class RunBlock(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One final block in a block range."""
-
-    header: Header
-    result: Result
-    bodies: tuple[bytes, ...]
-    """All of the block's raw transactions."""
-    outcomes: tuple[bytes, ...]
-    findings: tuple[bytes, ...]
-    """For each transaction, the encoded `ShownFindings` that its outcome commits to, or empty
-    bytes. The tuple is empty if no rule ran, below protocol level 2, or if the node no longer has
-    the findings.
-    """
-
-
-class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Consecutive final blocks of one epoch, in ascending order."""
-
-    version: Literal[1]
-    blocks: Annotated[tuple[RunBlock, ...], Meta(min_length=1)]
-    certificate: Certificate
-    """The quorum certificate of the last block."""
-    peaks: Annotated[bytes, Meta(max_length=32 * 64)]
-    """The `merkle.Log.peaks` of the block hashes below the first block. Empty for a single block,
-    which needs no history proof.
-    """
-    opens: EpochMembers | None
-    """The next validator set, if the last block closes its epoch."""
-
-
-BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RUN_BYTES_MAX)
-
-
-class GivenRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A node's response to a request for a block range."""
-
-    height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
-    """Height of the node's last final block. This is unverified, and nothing depends on it."""
-    run: Raw
-    """An encoded `BlockRun`, or nil if the requested block does not exist yet."""
 
 
 class _Stored(Struct, array_like=True, frozen=True):

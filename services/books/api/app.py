@@ -7,10 +7,9 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.status_handlers import OPENAPI, encode_document
 from tallystick.server.http.error_responses import Voice
 from tallystick.server.http.middleware import Front, Handler, make_frame
-from tallystick.server.http.openapi import openapi_document
+from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import (
     event_streams,

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from tallystick.node.api.credential_expiry import expiring_clients
+from tallystick.server.http.expiry_monitor import expiring_clients
 from tallystick.server.process.credential_expiry import Expiry, Kind, expiry_of
 from tallystick.services.books.config import BooksConfig
 

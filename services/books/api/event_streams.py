@@ -19,9 +19,9 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.ledger_reads import path_bytes
 from tallystick.server.http.error_responses import problem_of
 from tallystick.server.http.middleware import PRINCIPAL, admitted_still
+from tallystick.server.http.parameters import path_bytes
 from tallystick.server.ratelimit.quotas import Room
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import AWAY_S, Waiter, Watch

@@ -2,7 +2,7 @@
 
 from pydantic import StrictBool
 
-from tallystick.node.api.schemas import Hex
+from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
 
 

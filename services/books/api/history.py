@@ -7,7 +7,7 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas, serializers
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in

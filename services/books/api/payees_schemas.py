@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import Field, StringConstraints
 
-from tallystick.node.api.schemas import Hex
+from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.schemas import Model, Party
 from tallystick.services.personal_data.payee_directory import TOGETHER_MAX
 from tallystick.services.personal_data.payee_entry import TEXT_MAX

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import ask, viewer_in
 from tallystick.services.books.api.etag_responses import answer

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import ask, viewer_in
 from tallystick.services.books.api.etag_responses import about

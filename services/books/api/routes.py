@@ -8,8 +8,8 @@ from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas as common
-from tallystick.node.api.routes import METRICS_READERS
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.openapi import REQUEST_ID, About
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import schemas

@@ -11,8 +11,8 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.ledger_reads import path_bytes
 from tallystick.server.http.content_negotiation import preferred
+from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers, table_export
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in

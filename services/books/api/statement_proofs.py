@@ -9,7 +9,7 @@ from aiohttp import web
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.ledger_reads import path_bytes
+from tallystick.server.http.parameters import path_bytes
 from tallystick.server.ratelimit.quotas import Room
 from tallystick.services.books.account_proofs import want_proofs
 from tallystick.services.books.api import bounds, schemas

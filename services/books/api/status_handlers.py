@@ -12,8 +12,8 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
-from tallystick.node.api.metrics import metrics_answer
-from tallystick.node.api.status_handlers import OPENAPI
+from tallystick.server.http.metrics import metrics_answer
+from tallystick.server.http.openapi import OPENAPI
 from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.dependencies import BOOKS, BooksParts, viewer_in

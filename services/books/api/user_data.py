@@ -13,8 +13,8 @@ from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_details import id_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.ledger_reads import path_bytes
 from tallystick.server.http.middleware import Handler
+from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books.api import user_data_schemas as schemas
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
 from tallystick.services.books.api.webhook_events import moment

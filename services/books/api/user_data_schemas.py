@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import Field, StringConstraints
 
-from tallystick.node.api.schemas import Hex
+from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.schemas import Model, PlaceText
 from tallystick.services.books.store.payment_references import TOGETHER_MAX
 from tallystick.services.books.store.tables import NOTE_MAX, TEXT_MAX

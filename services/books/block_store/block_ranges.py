@@ -10,10 +10,10 @@ from typing import Final
 
 from sqlalchemy import Connection, insert, select
 
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN, BlockRun
 from tallystick.services.books.certified_block import Block, CheckedRun, blocks_of
 from tallystick.services.books.tables import EPOCHS, RECORDS
 

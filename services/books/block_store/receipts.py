@@ -7,6 +7,7 @@ A block that is not the last of its run is anchored in the last one's history, a
 
 from sqlalchemy import Connection, select
 
+from tallystick.network.proofs.block_range import BlockRun, RunBlock
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -20,7 +21,6 @@ from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.sync.block_ranges import BlockRun, RunBlock
 from tallystick.services.books.block_store.block_ranges import record_run, steps_to
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.tables import GENERATIONS, tables_of

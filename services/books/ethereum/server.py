@@ -13,11 +13,11 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.metrics import metrics_answer
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import request_ids
 from tallystick.server.http.connection import set_headers
 from tallystick.server.http.error_responses import problem, problem_of
+from tallystick.server.http.metrics import metrics_answer
 from tallystick.server.http.middleware import FRONT, Front
 from tallystick.services.books.api.query_parameters import min_height
 from tallystick.services.books.api.routes import ROUTES

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select
 
+from tallystick.network.proofs.block_range import BlockRun
 from tallystick.network.proofs.state_map import blind_of
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import FORMAT, ProvenRecord
@@ -29,7 +30,6 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.sync.block_ranges import BlockRun
 from tallystick.node.maintenance.store_factory import scratch_in
 from tallystick.services.books.account_proofs import keep_proof
 from tallystick.services.books.block_store.block_ranges import record_run

@@ -6,9 +6,9 @@ from typing import Final
 
 from sqlalchemy import ColumnElement, and_, or_, select
 
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN
 from tallystick.services.books.node_status import NodeState, node_states
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.read_snapshot import Look

@@ -15,10 +15,10 @@ import structlog
 from sqlalchemy import Connection
 from sqlalchemy.exc import SQLAlchemyError
 
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import Genesis
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN
 from tallystick.services.books.block_store.block_ranges import (
     blocks_from,
     keep_other_run,

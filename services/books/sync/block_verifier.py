@@ -8,6 +8,7 @@ the members have, and signed what came out. Not here: where runs come from (`nod
 from collections.abc import Sequence
 
 from tallystick.network.proofs.aml_findings import commitments_to
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
 from tallystick.network.proofs.merkle import Peaks, leaf_hash, root_of
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import OUTCOME, Cause, EpochStep, Outcome2
@@ -18,7 +19,6 @@ from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import Link
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN, BlockRun, RunBlock
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.services.books.certified_block import CheckedRun, blocks_of
 

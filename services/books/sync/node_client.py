@@ -11,11 +11,11 @@ from typing import Final, Protocol
 import msgspec
 from msgspec import Struct
 
+from tallystick.network.proofs.block_range import GivenRun
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.sync.block_ranges import GivenRun
 from tallystick.services.books.config import BooksConfig
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError

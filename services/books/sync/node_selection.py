@@ -15,8 +15,8 @@ from typing import Final
 
 import structlog
 
+from tallystick.network.proofs.block_range import GivenRun
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.node.core.sync.block_ranges import GivenRun
 from tallystick.services.books.sync.node_client import NoAnswer, Node
 
 REST_S: Final = 0.5

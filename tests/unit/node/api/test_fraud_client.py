@@ -16,10 +16,11 @@ from structlog.testing import capture_logs
 from tallystick.network.proofs.governance_records import SCORES_OFF, ScoreRule
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import Attest, Payment, Subject, Witness
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api import fraud_client
-from tallystick.node.api.fraud_client import PATH, Question, ScoredPayments, ScoredSubmitter
+from tallystick.node.api.fraud_client import ScoredPayments, ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tests.unit.contracts.ledger import checked

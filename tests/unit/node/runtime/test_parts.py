@@ -37,9 +37,10 @@ from tallystick.node.runtime.signature_workers import (
     process_verifiers,
     thread_verifiers,
 )
-from tallystick.node.runtime.telemetry import Telemetry, configure_logging
+from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.vote_signer import FileVoteSigner, write_vote_key
 from tallystick.server.process.log_redaction import BLOT, BYTES_SHOWN_MAX, ITEMS_MAX, plain
+from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import (
     EXIT_DIED,
     EXIT_HALTED,

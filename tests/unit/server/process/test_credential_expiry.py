@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallystick.network.transport.tls import VALID_DAYS, make_identity, spki_hash
-from tallystick.node.api.credential_expiry import expiring_clients, peer_certificate_end
+from tallystick.node.api.credential_expiry import peer_certificate_end
+from tallystick.server.http.expiry_monitor import expiring_clients
 from tallystick.server.process.credential_expiry import (
     DAY_S,
     Expiring,

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import Receipt2, Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import payment

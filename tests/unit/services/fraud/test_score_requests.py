@@ -11,9 +11,10 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import NewTier, Subject
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.node.api.fraud_client import PATH, Question, ScoredSubmitter
+from tallystick.node.api.fraud_client import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.services.books.database import open_database

@@ -6,11 +6,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, GivenRun
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync import block_ranges
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN, BlockRun, GivenRun, run_from
+from tallystick.node.core.sync.block_ranges import run_from
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import put_back

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 from sqlalchemy import Connection, func, select
 
+from tallystick.network.proofs.block_range import GivenRun
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.core.sync.block_ranges import GivenRun
 from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.table_generations import begin_books

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire.errors import Refused
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN
 from tallystick.services.books.sync.block_verifier import AnotherHistory, AnotherNetwork, Checker
 from tests.books.ledgers import ALDER, Town, random_town, town_genesis
 from tests.books.runs import given, runs_of

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 from sqlalchemy import Connection
 
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sync.block_ranges import BLOCK_RUN
 from tallystick.services.books.block_store.block_ranges import blocks_from, keep_runs, steps_to
 from tallystick.services.books.block_store.receipts import Receipts
 from tallystick.services.books.certified_block import CheckedRun

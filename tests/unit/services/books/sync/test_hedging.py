@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 
 from msgspec import Raw
 
+from tallystick.network.proofs.block_range import GivenRun
 from tallystick.network.wire.ids import Height
-from tallystick.node.core.sync.block_ranges import GivenRun
 from tallystick.services.books.sync.node_selection import Source
 
 

@@ -1,0 +1,38 @@
+"""Prometheus metrics of HTTP requests, and the response to `/metrics`."""
+
+from aiohttp import hdrs, web
+from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client.exposition import choose_encoder
+
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.content_negotiation import OPEN_METRICS, prefers_open_metrics
+
+_SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+
+
+def metrics_answer(request: web.Request, registry: CollectorRegistry) -> web.Response:
+    """Return all metrics: in OpenMetrics for whoever accepts that, else in the older text format."""
+    encode, kind = choose_encoder(OPEN_METRICS if prefers_open_metrics(request.headers) else "")
+    return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: kind})
+
+
+class RequestMeters:
+    """Counts requests and measures their time."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self.requests = Counter(
+            "tallystick_http_requests",
+            "Requests answered.",
+            ("route", "status"),
+            registry=registry,
+        )
+        self.seconds = Histogram(
+            "tallystick_http_seconds",
+            "Seconds from request head to answer.",
+            ("route",),
+            buckets=_SECONDS,
+            registry=registry,
+        )
+
+
+METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})
