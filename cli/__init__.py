@@ -13,7 +13,7 @@ from tallystick.cli.doctor.commands import doctor
 from tallystick.cli.edge.commands import edge_app
 from tallystick.cli.fraud import fraud_app
 from tallystick.cli.iso_gateway import run_iso, send_messages
-from tallystick.cli.iso_interbank import know_card, make_card, prove_message
+from tallystick.cli.iso_interbank import make_card, prove_message, trust_card
 from tallystick.cli.iso_report import report as report_account
 from tallystick.cli.ledger.commands import ledger_app
 from tallystick.cli.node.commands import node_app, observer_app
@@ -49,7 +49,6 @@ __all__ = [
     "edge_app",
     "fraud_app",
     "install_hub",
-    "know_card",
     "ledger_app",
     "list_evidence",
     "make_card",
@@ -66,6 +65,7 @@ __all__ = [
     "seal",
     "send_messages",
     "show_checkpoint",
+    "trust_card",
     "web3_app",
     "why_stalled",
     "write_alarms",

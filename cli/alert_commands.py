@@ -9,7 +9,7 @@ import typer
 
 from tallystick.cli.alerts.alert_rule import MANUAL
 from tallystick.cli.options import Json
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 
 
@@ -66,12 +66,12 @@ def write_alarms(
     """Generate prometheus.yml, rules.yml and alertmanager.yml to monitor a network's nodes and
     books services. An existing alertmanager.yml is kept.
     """
-    from tallystick.cli.alerts.config_folder import Wishes, token_beside
+    from tallystick.cli.alerts.config_folder import MonitoringOptions, find_metrics_token
     from tallystick.cli.alerts.config_folder import write_alarms as write
 
     folder = network if network.is_dir() else network.parent
-    wishes = Wishes(
-        token=token or token_beside(folder),
+    wishes = MonitoringOptions(
+        token=token or find_metrics_token(folder),
         webhook=webhook,
         alertmanager=alertmanager,
         relays=tuple(relay or ()),
@@ -85,10 +85,10 @@ def write_alarms(
     try:
         found = write(network, target, wishes)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     names = [each.name for each in found]
     document = {"folder": str(target), "watched": names}
-    say(
+    print_result(
         as_json,
         document,
         f"Wrote {target} to monitor {', '.join(names)}. Next steps:",

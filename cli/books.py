@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.books_session import CommandError, erased_ids, reporting_errors
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.storage.folder_contents import is_unused
@@ -26,7 +26,7 @@ books_app = typer.Typer(
 )
 
 
-def books_need() -> str:
+def books_install_hint() -> str:
     """Return installation instructions for the books service's optional dependencies."""
     return f"""\
 This command requires the books service's database library. Install it with:
@@ -43,7 +43,7 @@ def _installed() -> None:
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
-        typer.echo(books_need(), err=True)
+        typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1) from None
 
 
@@ -67,13 +67,13 @@ def run(
 
     def ready(address: str) -> None:
         document: dict[str, object] = {"name": settings.name, "address": address}
-        say(as_json, document, f"{settings.name} runs; open {address}")
+        print_result(as_json, document, f"{settings.name} runs; open {address}")
 
     try:
         settings = load_config(config)
         code = run_books(settings, config, follow, ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)
 
 
@@ -98,7 +98,7 @@ def follow(
     try:
         code = run_follower(load_config(config), config, with_input)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)
 
 
@@ -122,9 +122,11 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     try:
         seconds = run_rebuild(load_config(config), config, progress)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
-    say(as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s")
+    print_result(
+        as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s"
+    )
 
 
 @books_app.command("backup")
@@ -160,7 +162,7 @@ def backup(
             ),
         ]
     keys = None if made.keys_file is None else str(made.keys_file)
-    say(as_json, {"backup": str(made.folder), "keys": keys}, *lines)
+    print_result(as_json, {"backup": str(made.folder), "keys": keys}, *lines)
 
 
 @books_app.command("restore")
@@ -228,7 +230,7 @@ def restore(
         "previous_store": None if done.previous_store is None else str(done.previous_store),
         "erasure_log_found": done.knew_erasures,
     }
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
 
 
 @books_app.command("prove")
@@ -265,11 +267,11 @@ def prove(
         named = parse_account(account) if account else b""
         made = run_proving(load_config(config), config, named, period, progress)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     except Refused as refused:
         fail(as_json, refused.detail)
     sentence = f"generated {made:,} proofs"
-    say(as_json, {"proofs": made}, sentence)
+    print_result(as_json, {"proofs": made}, sentence)
 
 
 @books_app.command("init")
@@ -313,9 +315,9 @@ def init(
     try:
         entry = found_books(BooksPlan(folder, network, token, jwks, port, host))
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     shown = json.dumps({"books": [entry]}, indent=2)
-    say(
+    print_result(
         as_json,
         {"folder": str(folder), "books": [entry]},
         f"{folder} is ready: tallystick books run --config {folder}/books.toml",

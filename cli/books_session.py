@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
-from tallystick.cli.output import fail, show, words_of
+from tallystick.cli.output import error_text, fail, show
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def reporting_errors(as_json: bool) -> Iterator[None]:
     except CommandError as error:
         _fail(as_json, error.code, error.messages, error.hint)
     except (OSError, BadFile) as error:
-        _fail(as_json, BadFile.code, [words_of(error)])
+        _fail(as_json, BadFile.code, [error_text(error)])
     except OperationalError as error:
         _fail(as_json, "FAILED", [str(error)])
     except Refused as refused:

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say, show, words_of
+from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -45,8 +45,8 @@ def show_checkpoint(
         if out is not None:
             write_output(out, found)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     if out is None:
         show(found.decode().removesuffix("\n"))
     else:
-        say(as_json, {"file": str(out)}, f"saved to {out}")
+        print_result(as_json, {"file": str(out)}, f"saved to {out}")

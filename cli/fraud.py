@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.output import fail, say, show, words_of
+from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.errors import OperationalError, Refused
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tallystick.services.books.read_snapshot import Books
     from tallystick.services.books.store.fraud_tables import Health
     from tallystick.services.fraud.config import FraudConfig
-    from tallystick.services.fraud.model_approval import Standing, What
+    from tallystick.services.fraud.model_approval import ApprovalState, DecisionKind
     from tallystick.wallet.keys.signers import LocalSigner
 
 T = TypeVar("T")
@@ -29,7 +29,7 @@ fraud_app = typer.Typer(
 )
 
 
-def fraud_needs() -> str:
+def fraud_install_hint() -> str:
     """Return installation instructions for the fraud service's optional dependencies."""
     return f"""\
 This command requires the fraud model libraries. Install them with:
@@ -53,13 +53,13 @@ People = Annotated[
     int, typer.Option(min=100, max=20_000, help="Number of customers per synthetic town.")
 ]
 
-HERE = Path("fraud.toml")
+DEFAULT_CONFIG = Path("fraud.toml")
 
 
 @fraud_app.callback()
 def _installed(context: typer.Context) -> None:
     if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river")):
-        typer.echo(fraud_needs(), err=True)
+        typer.echo(fraud_install_hint(), err=True)
         raise typer.Exit(1)
     if context.invoked_subcommand not in ("install", "models", "status"):
         _load_lightgbm()
@@ -81,14 +81,14 @@ def _load_lightgbm() -> None:
 
 
 @fraud_app.command("run")
-def run(config: Config = HERE, as_json: Json = False) -> None:
+def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Score payments and serve score requests from nodes until SIGTERM. Logs JSON lines to standard
     error.
     """
     from tallystick.services.fraud.service import run_fraud
 
     def ready(address: str) -> None:
-        say(
+        print_result(
             as_json,
             {"name": "fraud", "address": address},
             f"fraud runs; status at {address}/readyz",
@@ -101,7 +101,7 @@ def run(config: Config = HERE, as_json: Json = False) -> None:
             signer = _signer(settings.keystore, settings.password_file)
         code = run_fraud(settings, signer, ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)
 
 
@@ -109,7 +109,7 @@ def run(config: Config = HERE, as_json: Json = False) -> None:
 def train(
     name: As,
     keystore: Keystore,
-    config: Config = HERE,
+    config: Config = DEFAULT_CONFIG,
     password_file: PasswordFile = None,
     ledger: Annotated[
         bool,
@@ -130,31 +130,31 @@ def train(
     """Train and evaluate a model, and sign it as its author. The same data always produces the same
     model.
     """
-    from tallystick.services.fraud.ledger_examples import examples_in, together
-    from tallystick.services.fraud.model_approval import check_person, decide, standing
-    from tallystick.services.fraud.model_builder import Size, make_model, practised
+    from tallystick.services.fraud.ledger_examples import examples_in, interleave_examples
+    from tallystick.services.fraud.model_approval import check_signer, decide, read_approval_state
+    from tallystick.services.fraud.model_builder import DatasetSize, make_model, synthetic_examples
 
     try:
         settings, signer = _settings(config), _signer(keystore, password_file)
         # Training is slow, so check first that its result can be signed and recorded.
-        check_person(settings.keys, name, signer)
-        standing(settings.models, settings.keys, settings.trusted_until)
-        found = _asked(settings, examples_in) if ledger else []
-        size = Size(days, people, towns)
-        examples = practised(size, seed)
+        check_signer(settings.keys, name, signer)
+        read_approval_state(settings.models, settings.keys, settings.trusted_until)
+        found = _query_books(settings, examples_in) if ledger else []
+        size = DatasetSize(days, people, towns)
+        examples = synthetic_examples(size, seed)
         source = f"{towns} synthetic towns of {people} people over {days} days, from seed {seed}"
         if ledger:
             judged = sum(each.is_judged for each in found)
             source = (
                 f"{len(found)} ledger payments, {judged} of them reviewed by officers, and {source}"
             )
-            examples = together(examples, found)
+            examples = interleave_examples(examples, found)
         model = make_model(settings.models, examples, source, size)
         now = decide(
             settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     lines = (
         f"{model}: trained by {name}",
         f"Training data: {source}.",
@@ -164,14 +164,14 @@ def train(
             "--keystore FILE"
         ),
     )
-    say(as_json, _document(now) | {"model": model}, *lines)
+    print_result(as_json, _document(now) | {"model": model}, *lines)
 
 
 @fraud_app.command("judge", hidden=True)
 @fraud_app.command("evaluate")
 def evaluate(
     model: Model,
-    config: Config = HERE,
+    config: Config = DEFAULT_CONFIG,
     days: Days = 30,
     people: People = 600,
     seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
@@ -180,16 +180,21 @@ def evaluate(
     """Evaluate a model on synthetic towns that were not used for its training or its model card."""
     import msgspec
 
-    from tallystick.services.fraud.model_builder import JUDGED_SEED, Size, judge, table_of
+    from tallystick.services.fraud.model_builder import (
+        EVALUATION_SEED,
+        DatasetSize,
+        evaluate_model,
+        format_results,
+    )
     from tallystick.services.fraud.models.model_store import load_model
 
     try:
         settings = _settings(config)
-        found = load_model(settings.models, _whole(settings, model))
+        found = load_model(settings.models, _resolve_model_name(settings, model))
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
-    lines = judge(found, Size(days, people), JUDGED_SEED + seed)
-    show(json.dumps(msgspec.to_builtins(lines), indent=2) if as_json else table_of(lines))
+        fail(as_json, error_text(error))
+    lines = evaluate_model(found, DatasetSize(days, people), EVALUATION_SEED + seed)
+    show(json.dumps(msgspec.to_builtins(lines), indent=2) if as_json else format_results(lines))
 
 
 @fraud_app.command("approve")
@@ -197,7 +202,7 @@ def approve(
     model: Model,
     name: As,
     keystore: Keystore,
-    config: Config = HERE,
+    config: Config = DEFAULT_CONFIG,
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
@@ -210,7 +215,7 @@ def approve(
 def rollback(
     name: As,
     keystore: Keystore,
-    config: Config = HERE,
+    config: Config = DEFAULT_CONFIG,
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
@@ -219,21 +224,21 @@ def rollback(
 
 
 @fraud_app.command("models")
-def models(config: Config = HERE, as_json: Json = False) -> None:
+def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the active model and any model that is awaiting approval."""
-    from tallystick.services.fraud.model_approval import standing
+    from tallystick.services.fraud.model_approval import read_approval_state
 
     try:
         settings = _settings(config)
-        now = standing(settings.models, settings.keys, settings.trusted_until)
+        now = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     last = f"last decision: {now.last}" if now.last else f"{settings.models} contains no decisions."
-    say(as_json, _document(now), *_lines(now), last)
+    print_result(as_json, _document(now), *_lines(now), last)
 
 
 @fraud_app.command("status")
-def status(config: Config = HERE, as_json: Json = False) -> None:
+def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the fraud service's status and any model drift. Exits with 1 if there is drift or the
     service has stopped reporting.
     """
@@ -242,9 +247,9 @@ def status(config: Config = HERE, as_json: Json = False) -> None:
     from tallystick.services.books.queries.fraud_alerts import SILENT_MS, told_health
 
     try:
-        found = _asked(_settings(config), lambda books: books.database.read(told_health))
+        found = _query_books(_settings(config), lambda books: books.database.read(told_health))
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     if found is None:
         fail(
             as_json,
@@ -255,12 +260,14 @@ def status(config: Config = HERE, as_json: Json = False) -> None:
     silent_s = time.time_ns() // 1_000_000_000 - told_ms // 1_000
     is_silent = silent_s * 1_000 > SILENT_MS
     silence = [f"The service has not reported for {silent_s} s. Last known status:"] * is_silent
-    say(as_json, msgspec.to_builtins(now) | {"silent": is_silent}, *silence, *_how(now))
+    print_result(
+        as_json, msgspec.to_builtins(now) | {"silent": is_silent}, *silence, *_status_lines(now)
+    )
     raise typer.Exit(int(is_silent or now.is_score_drift or bool(now.drifted)))
 
 
 @fraud_app.command("replay")
-def replay(config: Config = HERE, as_json: Json = False) -> None:
+def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
     any feature or score differs.
     """
@@ -270,9 +277,9 @@ def replay(config: Config = HERE, as_json: Json = False) -> None:
     try:
         settings = _settings(config)
         loads = replaying.models_in(settings.models)
-        found = _asked(settings, lambda books: replaying.replay(books, loads))
+        found = _query_books(settings, lambda books: replaying.replay(books, loads))
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     if not found.payments and not found.differ:
         fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
     differ = [(str(place_at(each.after + 1)), str(place_at(each.until))) for each in found.differ]
@@ -281,11 +288,11 @@ def replay(config: Config = HERE, as_json: Json = False) -> None:
         f"{found.payments:,} payments have the same features and scores as recorded, bit for bit."
     )
     document = {"payments": found.payments, "models": found.models, "differ": differ}
-    say(as_json, document, *(lines or [same]))
+    print_result(as_json, document, *(lines or [same]))
     raise typer.Exit(int(bool(differ)))
 
 
-def _asked(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T:
+def _query_books(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T:
     """Run `ask` on the books database and return its result. Raise `OperationalError` if the
     database is unavailable.
     """
@@ -305,7 +312,7 @@ def _asked(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T
     return asyncio.run(asked())
 
 
-def _how(now: "Health") -> list[str]:
+def _status_lines(now: "Health") -> list[str]:
     counts = (
         f"Model {now.model[:12]} is active" if now.is_approved else "The online model is active"
     )
@@ -331,7 +338,7 @@ def _how(now: "Health") -> list[str]:
 
 
 def _decide(
-    what: "What", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
+    what: "DecisionKind", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
 ) -> None:  # fmt: skip
     from tallystick.services.fraud.model_approval import decide
     from tallystick.services.fraud.models.model_store import load_model
@@ -339,23 +346,23 @@ def _decide(
     try:
         settings = _settings(config)
         if what == "approved":
-            model = _whole(settings, model)
+            model = _resolve_model_name(settings, model)
             load_model(settings.models, model)  # never approve a model that cannot be loaded
         signer = _signer(keystore, password_file)
         now = decide(
             settings.models, settings.keys, what, model, name, signer, settings.trusted_until
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     if what == "back" and now.running is not None:
         try:
             load_model(settings.models, now.running)
         except OperationalError as error:
             fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
-    say(as_json, _document(now), *_lines(now))
+    print_result(as_json, _document(now), *_lines(now))
 
 
-def _document(now: "Standing") -> dict[str, object]:
+def _document(now: "ApprovalState") -> dict[str, object]:
     return {
         "counts": now.running,
         "shadow": now.shadow,
@@ -364,7 +371,7 @@ def _document(now: "Standing") -> dict[str, object]:
     }
 
 
-def _lines(now: "Standing") -> list[str]:
+def _lines(now: "ApprovalState") -> list[str]:
     if now.running is None:
         lines = [
             "No model is approved: the online model, which learns from live payments, is active."
@@ -397,7 +404,7 @@ def _signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
         raise OperationalError(str(error)) from None
 
 
-def _whole(settings: "FraudConfig", begin: str) -> str:
+def _resolve_model_name(settings: "FraudConfig", begin: str) -> str:
     """Return the full name of the only model that starts with `begin`. Otherwise raise
     `OperationalError`, listing the available models.
     """

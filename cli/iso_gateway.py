@@ -8,8 +8,8 @@ from typing import Annotated, Final
 
 import typer
 
-from tallystick.cli.books import books_need
-from tallystick.cli.output import fail, say, show, words_of
+from tallystick.cli.books import books_install_hint
+from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.network.wire.errors import OperationalError
 
 REJECTED: Final = 1
@@ -31,13 +31,15 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     def ready(address: str) -> None:
         said = {"name": "iso", "folder": str(settings.folder), "address": address}
         seen = f", and at https://{address}/v1/iso20022" if address else ""
-        say(as_json, said, f"iso runs: accepting messages in {settings.folder / 'in'}{seen}")
+        print_result(
+            as_json, said, f"iso runs: accepting messages in {settings.folder / 'in'}{seen}"
+        )
 
     try:
         settings = load_config(config)
         code = run_hub(settings, config, ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)
 
 
@@ -58,7 +60,7 @@ def send_messages(
     try:
         answer = send(load_config(config), file)
     except (OSError, OperationalError) as error:
-        fail(False, words_of(error))
+        fail(False, error_text(error))
     show(answer.text)
     if not answer.taken or "RJCT" in answer.statuses:
         raise typer.Exit(REJECTED)
@@ -68,5 +70,5 @@ def send_messages(
 
 def _need_books() -> None:
     if find_spec("sqlalchemy") is None:
-        typer.echo(books_need(), err=True)
+        typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def make_card(
     async def work(desk: "Desk") -> "tuple[Card, Path, int]":
         return await desk.make_card(address, new_keys=new_keys, add_to=add_to)
 
-    card, file, missing = _at_desk(config, work, as_json)
+    card, file, missing = _with_gateway(config, work, as_json)
     lines = [
         f"{file} is the descriptor of bank {card.bank}'s gateway at {card.url}.",
         "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
@@ -67,10 +67,10 @@ def make_card(
             f"{file} needs {missing} more signatures from the bank's root account.",
             f"Ask another key holder to run: tallystick iso card --add-to {file}",
         ]
-    say(as_json, _document(card) | {"file": str(file), "missing": missing}, *lines)
+    print_result(as_json, _document(card) | {"file": str(file), "missing": missing}, *lines)
 
 
-def know_card(
+def trust_card(
     config: Config,
     file: Annotated[
         Path | None,
@@ -88,7 +88,7 @@ def know_card(
     async def work(desk: "Desk") -> "list[tuple[Card, str]]":
         return await desk.known() if file is None else [await desk.know(file)]
 
-    found = _at_desk(config, work, as_json)
+    found = _with_gateway(config, work, as_json)
     lines = [
         f"bank {card.bank}, {name}: {card.url}, descriptor dated {_day(card)}"
         for card, name in found
@@ -96,7 +96,9 @@ def know_card(
     if file is not None:
         lines = [f"Now trusting {lines[0]}."]
     documents = [_document(card) | {"name": name} for card, name in found]
-    say(as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."]))
+    print_result(
+        as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."])
+    )
 
 
 def prove_message(
@@ -114,8 +116,8 @@ def prove_message(
     async def work(desk: "Desk") -> None:
         await desk.prove(payment, out)
 
-    _at_desk(config, work, as_json)
-    say(
+    _with_gateway(config, work, as_json)
+    print_result(
         as_json,
         {"file": str(out)},
         f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
@@ -123,7 +125,7 @@ def prove_message(
     )
 
 
-def _at_desk(config: Path, work: "Callable[[Desk], Awaitable[T]]", as_json: bool) -> T:
+def _with_gateway(config: Path, work: "Callable[[Desk], Awaitable[T]]", as_json: bool) -> T:
     """Open the gateway's files and database and run `work` on them, exiting with a message on
     error.
     """
@@ -139,7 +141,7 @@ def _at_desk(config: Path, work: "Callable[[Desk], Awaitable[T]]", as_json: bool
     except Refused as refused:
         fail(as_json, refused.detail)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
 
 
 def _document(card: "Card") -> dict[str, object]:

@@ -9,8 +9,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books import books_need
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.books import books_install_hint
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
 KINDS = ("camt.052", "camt.053", "camt.054")
@@ -51,7 +51,7 @@ def report(
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
-        fail(as_json, books_need())
+        fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
     from tallystick.network.iso20022.identifier_codes import bic_fault
     from tallystick.services.iso.report_files import write_reports
@@ -72,7 +72,7 @@ def report(
             write_reports(config, account, wanted, kind[:8], folder, bic, datetime.now(UTC))
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     except Refused as refused:
         fail(as_json, refused.detail)
     names = [str(file) for file in files]
@@ -80,4 +80,4 @@ def report(
         "no file written: the account has never held a currency that ISO 20022 messages can "
         "represent"
     )
-    say(as_json, {"files": names}, *(names or [nothing]))
+    print_result(as_json, {"files": names}, *(names or [nothing]))

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tallystick.cli.node_request import pinned
+from tallystick.cli.node_request import pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.maintenance.backup_segments import Row, Unframing
+from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
 
 SECONDS_MAX = 30.0
 """Timeout for a response, and between the chunks of a streamed response."""
@@ -53,7 +53,7 @@ class NodeClient:
         """Stream the rows of the node's current certified ledger, in the chunks in which they
         arrive.
         """
-        connection, unframing = self._connection(), Unframing()
+        connection, unframing = self._connection(), BackupStreamDecoder()
         try:
             answer = self._asked(connection, "/v1/operations/backup")
             while piece := answer.read(PIECE_BYTES):
@@ -66,7 +66,7 @@ class NodeClient:
 
     def _connection(self) -> http.client.HTTPSConnection:
         try:
-            context = pinned(self.certificate)
+            context = pinned_tls_context(self.certificate)
         except OSError as error:
             raise OperationalError(f"{self.certificate}: {error}") from None
         return http.client.HTTPSConnection(

@@ -14,7 +14,7 @@ from tallystick.node.config import NodeConfig
 STATUS_SECONDS_MAX = 5.0
 
 
-def token_in(path: Path, as_json: bool) -> str:
+def read_bearer_token(path: Path, as_json: bool) -> str:
     """Read a token from a file. If the file is TOML, use its client credentials to obtain a token
     from the identity provider. Exit with an error on failure.
     """
@@ -37,7 +37,9 @@ def _token_of_app(path: Path, as_json: bool) -> str:
         fail(as_json, str(error))
 
 
-def refused(settings: NodeConfig, found: Mapping[str, object], as_json: bool) -> NoReturn:
+def exit_with_node_error(
+    settings: NodeConfig, found: Mapping[str, object], as_json: bool
+) -> NoReturn:
     """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
     sentences = [f"{settings.name} refused: {found.get('code')}: {found.get('detail')}"]
     if found.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
@@ -49,7 +51,7 @@ def refused(settings: NodeConfig, found: Mapping[str, object], as_json: bool) ->
     fail(as_json, *sentences)
 
 
-def pinned(certificate: Path) -> ssl.SSLContext:
+def pinned_tls_context(certificate: Path) -> ssl.SSLContext:
     """Return a TLS context that trusts only this certificate. As between nodes, its validity dates
     are not checked.
     """
@@ -72,7 +74,7 @@ def ask_node(
     """
     import http.client  # loads about twenty modules that `--help` does not need
 
-    context = pinned(settings.tls_certificate)
+    context = pinned_tls_context(settings.tls_certificate)
     connection = http.client.HTTPSConnection(
         settings.api_host, settings.api_port, timeout=STATUS_SECONDS_MAX, context=context
     )

@@ -6,12 +6,12 @@ from typing import NoReturn
 
 import typer
 
-from tallystick.common.terminal_output import patient_output
+from tallystick.common.terminal_output import safe_output
 
 EXIT_FAILED = 1
 
 
-def say(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
+def print_result(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
     """Print `document` as JSON if `as_json` is set, otherwise print `lines`."""
     show(json.dumps(document, indent=2) if as_json else "\n".join(lines))
 
@@ -20,14 +20,14 @@ def show(text: str) -> None:
     """Print `text`, and exit with 1 if that fails. A pipe closed early, for example by `head`, is
     not a failure.
     """
-    with patient_output() as printed:
+    with safe_output() as printed:
         typer.echo(text)
         printed.flush()
         if printed.lost is not None and not printed.reader_left:
             fail(False, f"standard output: {getattr(printed.lost, 'strerror', printed.lost)}")
 
 
-def words_of(error: Exception) -> str:
+def error_text(error: Exception) -> str:
     """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
     number.
     """

@@ -9,8 +9,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books import books_need
-from tallystick.cli.output import fail, say, show, words_of
+from tallystick.cli.books import books_install_hint
+from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.errors import OperationalError
 
@@ -19,7 +19,7 @@ relay_app = typer.Typer(
 )
 
 
-def relay_needs() -> str:
+def relay_install_hint() -> str:
     """Return installation instructions for the Kafka client library."""
     return f"""\
 This command requires the Kafka client library. Install it with:
@@ -33,7 +33,7 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 @relay_app.callback()
 def _installed() -> None:
-    for package, needs in (("sqlalchemy", books_need), ("aiokafka", relay_needs)):
+    for package, needs in (("sqlalchemy", books_install_hint), ("aiokafka", relay_install_hint)):
         if find_spec(package) is None:
             typer.echo(needs(), err=True)
             raise typer.Exit(1)
@@ -69,7 +69,7 @@ def run(
 
     def ready(address: str) -> None:
         seen = f"; status at {address}/readyz" if address else ""
-        say(
+        print_result(
             as_json,
             {"name": "relay", "topic": settings.topic, "address": address},
             f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{seen}",
@@ -79,7 +79,7 @@ def run(
         settings = load_config(config)
         code = run_relay(settings, begin, once, ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)
 
 
@@ -94,7 +94,7 @@ def topics(config: Config) -> None:
     try:
         show("\n".join(each.strip() for each in commands(load_config(config))))
     except (OSError, OperationalError) as error:
-        fail(False, words_of(error))
+        fail(False, error_text(error))
 
 
 @relay_app.command("schema")

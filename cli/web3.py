@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books import books_need
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.books import books_install_hint
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 
 web3_app = typer.Typer(
@@ -20,7 +20,7 @@ def _installed() -> None:
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
-        typer.echo(books_need(), err=True)
+        typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1) from None
 
 
@@ -38,7 +38,7 @@ def run(
     from tallystick.services.books.web3_process import run_door
 
     def ready(address: str) -> None:
-        say(
+        print_result(
             as_json,
             {"name": "web3", "address": address},
             f"web3 runs at {address}TOKEN, or at {address} with the header Authorization: Bearer TOKEN",
@@ -47,5 +47,5 @@ def run(
     try:
         code = run_door(load_config(config), config, host, port, ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     raise typer.Exit(code)

@@ -68,7 +68,7 @@ def write_output(
             return
         target, found = _target(path, private, replace)
         try:
-            _write_beside(target, content, found, private, replace)
+            _write_atomically(target, content, found, private, replace)
         except OSError as error:
             if found is None or error.errno not in _KEPT_FROM_REPLACING:
                 raise
@@ -208,7 +208,7 @@ def _draft(folder: Path, mode: int) -> tuple[int, Path]:
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), path
 
 
-def _write_beside(
+def _write_atomically(
     target: Path, content: bytes, found: os.stat_result | None, private: bool, replace: bool
 ) -> None:
     """Write a temporary file next to `target` and rename it. `found` is the replaced file's

@@ -20,11 +20,11 @@ def in_background(work: Coroutine[object, object, None], name: str) -> asyncio.T
     Returning normally or being cancelled is not an error.
     """
     task = asyncio.create_task(work, name=name)
-    task.add_done_callback(_tell)
+    task.add_done_callback(_report_failure)
     return task
 
 
-def _tell(task: asyncio.Task[None]) -> None:
+def _report_failure(task: asyncio.Task[None]) -> None:
     if task.cancelled():
         return
     error = task.exception()

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, TextIO, cast
 
 
-class Patient:
+class SafeStream:
     """A text stream wrapper that suppresses write errors.
 
     The first error is stored in `lost`, and later output is discarded.
@@ -80,11 +80,11 @@ class Patient:
 
 
 @contextmanager
-def patient_output() -> Iterator[Patient]:
-    """Temporarily wrap stdout and stderr in `Patient` streams, and yield the stdout wrapper."""
+def safe_output() -> Iterator[SafeStream]:
+    """Temporarily wrap stdout and stderr in `SafeStream` streams, and yield the stdout wrapper."""
     _occupy_standard_files()
     before = sys.stdout, sys.stderr
-    output, errors = Patient(before[0]), Patient(before[1])
+    output, errors = SafeStream(before[0]), SafeStream(before[1])
     sys.stdout, sys.stderr = cast("tuple[TextIO, TextIO]", (output, errors))
     try:
         yield output

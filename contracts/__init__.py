@@ -4,9 +4,9 @@ Start reading at `tallystick.contracts.state_machine`. `DESIGN.md` gives an over
 """
 
 from tallystick.contracts.deadlines import (
+    deadline_error,
     id_reserved_ms,
     orderable_until,
-    ordering_fault,
     reserved_since_ms,
     settle_by_passed,
 )
@@ -32,11 +32,11 @@ __all__ = [
     "account_key",
     "asset_key",
     "check_block",
+    "deadline_error",
     "execute_block",
     "first_state",
     "id_reserved_ms",
     "orderable_until",
-    "ordering_fault",
     "participant_key",
     "reserved_since_ms",
     "settle_by_passed",

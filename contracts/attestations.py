@@ -10,7 +10,7 @@ attest only once per payment and resubmission is harmless. Expired attestations 
 from tallystick.contracts import outcomes
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.roles import holder_of
-from tallystick.contracts.state import Account, WorkingSet, own
+from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
 from tallystick.network.wire.transactions import Attest, Subject
@@ -34,6 +34,6 @@ def attested(working: WorkingSet, subject: Subject, payment: bytes) -> AttestedR
     service = holder_of(working, SERVICES[subject])
     if service is None:
         return None
-    record = own(ATTESTED_RECORD, working.record(attested_key(service, payment)))
+    record = decode_record(ATTESTED_RECORD, working.record(attested_key(service, payment)))
     counts = record is not None and record.subject == subject and record.until_ms >= working.time_ms
     return record if counts else None

@@ -17,7 +17,7 @@ ROOT_TIER: Final = 3
 """The tier of every root account. Participants have passed enhanced due diligence."""
 
 
-def meets(account: Account, witnesses: tuple[Witness, ...]) -> bool:
+def meets_threshold(account: Account, witnesses: tuple[Witness, ...]) -> bool:
     """Return whether exactly `threshold` distinct keys of the account, and no other key, signed.
 
     An extra signature fails the check just as a missing one does.

@@ -29,7 +29,7 @@ def orderable_from(valid_until_ms: int, max_validity_ms: int) -> int:
     return valid_until_ms - max_validity_ms
 
 
-def ordering_fault(valid_until_ms: int, time_ms: int, max_validity_ms: int) -> RejectReason | None:
+def deadline_error(valid_until_ms: int, time_ms: int, max_validity_ms: int) -> RejectReason | None:
     """Check a transaction's deadline against block time `time_ms`.
 
     Returns PAST_DEADLINE, TOO_FAR_DEADLINE, or None if the transaction can be ordered.
@@ -49,7 +49,7 @@ def settle_by_passed(settle_by_ms: int, time_ms: int) -> bool:
     return NO_SETTLE_BY != settle_by_ms < time_ms
 
 
-def ready_counts(until_ms: int, time_ms: int) -> bool:
+def is_readiness_valid(until_ms: int, time_ms: int) -> bool:
     """Return whether a readiness statement that expires at `until_ms` is valid at `time_ms`."""
     return time_ms <= until_ms <= time_ms + READY_MS_MAX
 

@@ -6,7 +6,7 @@ The rule is in `tallystick.contracts.aml.rules.fraud_score`, and scores are reco
 
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.rules.fraud_score import ScoreLimit, fraud_score
-from tallystick.contracts.aml.rules.per_payment import FourEyes
+from tallystick.contracts.aml.rules.per_payment import ReviewLimit
 from tallystick.contracts.attestations import attested
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.receipts import Finding
@@ -14,11 +14,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Subject
 
 
-def scored(
+def apply_fraud_score(
     working: WorkingSet,
     payment: Payment,
     limit: ScoreLimit,
-    people: FourEyes | None,
+    people: ReviewLimit | None,
     findings: tuple[Finding, ...],
     reason: RejectReason | None,
 ) -> tuple[tuple[Finding, ...], RejectReason | None]:

@@ -18,8 +18,8 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.outcomes import Decision, rejected
-from tallystick.contracts.roles import governs, holder_of, note_life
-from tallystick.contracts.state import Account, Asset, WorkingSet, own, participant_key
+from tallystick.contracts.roles import holder_of, is_governor, record_governor_activity
+from tallystick.contracts.state import Account, Asset, WorkingSet, decode_record, participant_key
 from tallystick.network.proofs.governance_records import (
     ASSETS,
     ASSETS_KEY,
@@ -79,12 +79,12 @@ def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
     limits = _limits_after(working, wish) if wish.limits else ()
     if isinstance(limits, RejectReason):
         return rejected(limits)
-    governed = governs(working, wish.account)
+    governed = is_governor(working, wish.account)
     _write(working, wish)
     if limits:
         working.written[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
-    if governed or governs(working, wish.account):
-        note_life(working)
+    if governed or is_governor(working, wish.account):
+        record_governor_activity(working)
     return outcomes.SETTLED
 
 
@@ -110,10 +110,11 @@ def _authority_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     if not takes_over:
         return RejectReason.NOT_PERMITTED
     named = present(
-        own(ROLE, working.record(role_key(SUCCESSOR))), "the successor's role record is missing"
+        decode_record(ROLE, working.record(role_key(SUCCESSOR))),
+        "the successor's role record is missing",
     )
     alive = present(
-        own(LIFE, working.record(LIFE_KEY)),
+        decode_record(LIFE, working.record(LIFE_KEY)),
         "a successor is assigned, but the governor's activity record is missing",
     )
     silent_ms = working.time_ms - alive.time_ms
@@ -140,7 +141,7 @@ def _tier_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     for tier in wish.tiers:
         if working.accounts[tier.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
-        if tier.replaces != replaced(own(TIER, working.record(tier_key(tier.holder)))):
+        if tier.replaces != replaced(decode_record(TIER, working.record(tier_key(tier.holder)))):
             return RejectReason.STALE
     return None
 
@@ -151,7 +152,7 @@ def _role_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
             return RejectReason.UNKNOWN_ROLE
         if working.accounts[role.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
-        if role.replaces != replaced(own(ROLE, working.record(role_key(role.role)))):
+        if role.replaces != replaced(decode_record(ROLE, working.record(role_key(role.role)))):
             return RejectReason.STALE
     return None
 
@@ -186,7 +187,7 @@ def _is_score_rule(limit: int) -> bool:
 
 def _added(working: WorkingSet) -> tuple[str, ...]:
     """Return the codes of the assets added since genesis."""
-    record = own(ASSETS, working.record(ASSETS_KEY))
+    record = decode_record(ASSETS, working.record(ASSETS_KEY))
     return () if record is None else record.codes
 
 

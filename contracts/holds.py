@@ -16,16 +16,22 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import Limits
-from tallystick.contracts.aml.evaluation import asking
-from tallystick.contracts.authorization import meets
+from tallystick.contracts.aml.evaluation import apply_review_rule
+from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.outcomes import Decision, held, rejected
 from tallystick.contracts.reviewers import appointment_of, may_decide
-from tallystick.contracts.state import Account, Ended, Ending, WorkingSet, own
+from tallystick.contracts.state import (
+    Account,
+    PendingResolution,
+    ResolvedPayment,
+    WorkingSet,
+    decode_record,
+)
 from tallystick.network.proofs.expiry_windows import ATTESTS, WAITS
 from tallystick.network.proofs.hold_records import (
     ATTESTED_RECORD,
     WAITING_RECORD,
-    LetGo,
+    FirstApproval,
     WaitingRecord,
     attested_key,
     waiting_key,
@@ -42,7 +48,7 @@ _HELD: Final = int(Status.HELD)
 _ASKED: Final = RejectReason.A_PERSON_DECIDES
 
 
-def ask_a_person(
+def hold_for_review(
     working: WorkingSet,
     payment: Payment,
     debtor: Account,
@@ -55,7 +61,7 @@ def ask_a_person(
     Rejects with `reason` if the payment is not eligible for review. Can also reject with
     INSUFFICIENT_FUNDS or TOO_MANY_WAITING.
     """
-    findings, people_decide = asking(limits, findings, payment.amount_minor)
+    findings, people_decide = apply_review_rule(limits, findings, payment.amount_minor)
     if not people_decide:
         return rejected(reason, findings)
     name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
@@ -87,7 +93,7 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     if not (cancels or decides):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, wish.payment)
-    record = own(WAITING_RECORD, working.record(key))
+    record = decode_record(WAITING_RECORD, working.record(key))
     if record is None or working.state.record(key) is None:
         return outcomes.NOT_WAITING
     payment = _payment_of(record)
@@ -103,14 +109,14 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     if wish.verdict == Ruling.DENY:
         _end(working, key, record, Cause.DENIED)
         return outcomes.SETTLED
-    return _let_go(working, key, record, payment, wish, sender)
+    return _release_payment(working, key, record, payment, wish, sender)
 
 
 def _money_of(said: Decide | Payment) -> tuple[bytes, str, int]:
     return said.creditor, said.asset, said.amount_minor
 
 
-def _let_go(
+def _release_payment(
     working: WorkingSet,
     key: bytes,
     record: WaitingRecord,
@@ -129,9 +135,9 @@ def _let_go(
     appointment = appointment_of(working, sender.participant)
     if appointment is not None and appointment.needs_two(payment.asset, payment.amount_minor):
         # The first approval is valid only while its sender is still a reviewer.
-        first = next((each for each in record.let_go if _still_decides(working, each)), None)
+        first = next((each for each in record.let_go if _is_approval_valid(working, each)), None)
         if first is None:
-            noted = replace(record, let_go=(LetGo(wish.account, keys),))
+            noted = replace(record, let_go=(FirstApproval(wish.account, keys),))
             working.written[key] = WAITING_RECORD.encode(noted)
             return outcomes.SETTLED
         if first.account == wish.account or not set(first.keys).isdisjoint(keys):
@@ -140,7 +146,7 @@ def _let_go(
     return outcomes.SETTLED
 
 
-def _still_decides(working: WorkingSet, first: LetGo) -> bool:
+def _is_approval_valid(working: WorkingSet, first: FirstApproval) -> bool:
     """Return whether the first approver is still a reviewer and its signing keys are still
     valid.
     """
@@ -152,12 +158,12 @@ def _still_decides(working: WorkingSet, first: LetGo) -> bool:
 
 
 def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -> None:
-    """Mark a held payment as resolved. `settle_ended` moves its funds later."""
+    """Mark a held payment as resolved. `settle_resolved` moves its funds later."""
     working.written[key] = None
-    working.ending.append(Ending(TxDigest(key[-32:]), record, int(cause)))
+    working.ending.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
 
 
-def waits_still(working: WorkingSet, entry: bytes) -> bool:
+def is_still_held(working: WorkingSet, entry: bytes) -> bool:
     """Return whether the payment in this expiry window entry is still held."""
     return working.record(_key_of(working, entry)) is not None
 
@@ -169,25 +175,25 @@ def _key_of(working: WorkingSet, entry: bytes) -> bytes:
     return waiting_key(payer.participant, entry[52:84])
 
 
-def lapse(working: WorkingSet, entries: Iterable[bytes]) -> None:
+def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
     """Expire the held payments and delete the attestations in the closing windows' `entries`."""
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:
             key = _key_of(working, entry)
-            record = own(WAITING_RECORD, working.record(key))
+            record = decode_record(WAITING_RECORD, working.record(key))
             if record is not None:
                 _end(working, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
             key = attested_key(entry[:20], entry[20:52])
-            said = own(ATTESTED_RECORD, working.record(key))
+            said = decode_record(ATTESTED_RECORD, working.record(key))
             # After a long outage, the id can be reused before this window closes, so the record may
             # belong to a newer attestation.
             if said is not None and said.until_ms < working.time_ms:
                 working.written[key] = None
 
 
-def settle_ended(working: WorkingSet) -> list[Ended]:
+def settle_resolved(working: WorkingSet) -> list[ResolvedPayment]:
     """Move the funds of all resolved held payments, in resolution order, and return their
     outcomes.
     """
@@ -204,7 +210,7 @@ def settle_ended(working: WorkingSet) -> list[Ended]:
         working.changed[payment.account] = payer
         name, paid = payment.account, payer
         if status == Status.SETTLED:
-            if meets(payer, payment.witnesses):
+            if meets_threshold(payer, payment.witnesses):
                 name = payment.creditor
                 paid = present(
                     working.accounts[name], "the payee's account of a held payment does not exist"
@@ -215,7 +221,9 @@ def settle_ended(working: WorkingSet) -> list[Ended]:
         working.changed[name] = paid
         number = 0 if reason is None else reason.number
         raw = ending.record.payment
-        ended.append(Ended(ending.digest, raw, payment, int(status), number, ending.cause))
+        ended.append(
+            ResolvedPayment(ending.digest, raw, payment, int(status), number, ending.cause)
+        )
     return ended
 
 

@@ -12,15 +12,15 @@ Stopping consensus at the end of an epoch is handled in `tallystick.consensus` a
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.roles import governs, note_life
+from tallystick.contracts.roles import is_governor, record_governor_activity
 from tallystick.contracts.state import (
     MEMBERS_KEY,
     MEMBERSHIP,
     Account,
     Membership,
-    Retired,
+    RetiredValidator,
     WorkingSet,
-    own,
+    decode_record,
     participant_key,
 )
 from tallystick.network.wire import bls, bounds
@@ -55,7 +55,7 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
     MEMBER_COUNT, TOO_MANY_SPARES and BAD_CHECKPOINT_KEY.
     """
     now = _membership(working)
-    if not governs(working, change.account):
+    if not is_governor(working, change.account):
         return outcomes.NOT_PERMITTED
     if working.membership is not None:
         return outcomes.EPOCH_CLOSING
@@ -84,9 +84,9 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
         return outcomes.TOO_MANY_SPARES
     if not _may_sign_checkpoints(now, change.checkpoint_keys, len(change.joining)):
         return outcomes.BAD_CHECKPOINT_KEY
-    note_life(working)
+    record_governor_activity(working)
     spares = (*now.spares, *change.spares)
-    return _closes(working, now, left, voting, spares, change.checkpoint_keys)
+    return _close_epoch(working, now, left, voting, spares, change.checkpoint_keys)
 
 
 def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -> Decision:
@@ -116,12 +116,12 @@ def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -
         return outcomes.BAD_CHECKPOINT_KEY
     voting = (*(entry for entry in now.members if entry.id != old.id), new)
     spares = tuple(each for each in now.spares if each.id != wish.spare)
-    return _closes(working, now, [old], voting, spares, wish.checkpoint_keys)
+    return _close_epoch(working, now, [old], voting, spares, wish.checkpoint_keys)
 
 
 def _membership(working: WorkingSet) -> Membership:
     """Return the parent state's validator set record, which exists from height 0."""
-    now = own(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+    now = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
     return present(now, "the ledger has no validator set record")
 
 
@@ -158,7 +158,7 @@ def _may_sign_checkpoints(now: Membership, brought: tuple[CheckpointKey, ...], j
     return all(bls.verify_possession(each.key, each.possession) for each in brought)
 
 
-def _closes(
+def _close_epoch(
     working: WorkingSet,
     now: Membership,
     left: list[MemberEntry],
@@ -167,7 +167,7 @@ def _closes(
     brought: tuple[CheckpointKey, ...],
 ) -> Decision:
     """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
-    retired = [Retired(entry.id, entry.vote_key, entry.tls_key_hash) for entry in left]
+    retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in left]
     members = tuple(sorted(voting, key=lambda entry: entry.id))
     keys = dict(zip([entry.id for entry in now.members], now.checkpoint_keys, strict=False))
     keys |= {each.member: each.key for each in brought}

@@ -60,7 +60,7 @@ class Level(Struct, array_like=True, frozen=True):
     It covers every byte that executing the history produces.
     """
     aml: int = 1
-    """The version of the AML evaluation (see `tallystick.contracts.aml.evaluation.JUDGEMENTS`)."""
+    """The version of the AML evaluation (see `tallystick.contracts.aml.evaluation.AML_EVALUATORS`)."""
     limits: tuple[int, ...] = (1, 4)
     """The AML rules whose limits can be changed."""
     roles: tuple[str, ...] = ("compliance", "governor", "successor")
@@ -167,7 +167,7 @@ _MEANING: Final = Tag(b"tallystick/level")
 _LINE: Final = Codec(Level, bytes_max=65_536)
 
 
-def meaning_of(level: Level) -> bytes:
+def level_digest(level: Level) -> bytes:
     """Return the 32-byte digest of a protocol level's definition.
 
     The upgrade transaction and each validator's readiness statement include this digest.

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.state import Account, BlockInput, Ended
+from tallystick.contracts.state import Account, BlockInput, ResolvedPayment
 from tallystick.network.proofs.aml_findings import (
     DAY_S,
     SHOWN_FINDINGS,
@@ -48,7 +48,7 @@ class Leaves(NamedTuple):
 Accounts: TypeAlias = Mapping[bytes, Account | None]
 
 
-def _first(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
+def _encode_leaves_v1(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
     """Encode a block's outcomes as version 1 leaves, which are always final."""
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
     # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
@@ -77,7 +77,7 @@ def _first(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> 
     return Leaves(outcomes, ())
 
 
-def _second(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
+def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
     """Encode a block's outcomes as version 2 leaves. A held payment's outcome is not final."""
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
     findings = _findings(block, made, accounts)
@@ -118,7 +118,7 @@ _MOVES: Final = (Transfer, Issue, Payment)
 _WAITS: Final = min(INTERIM)
 
 
-def leaves_of_ended(block: BlockInput, ended: Sequence[Ended]) -> list[bytes]:
+def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list[bytes]:
     """Encode the outcomes of the held payments that this block resolved.
 
     These leaves follow the leaves of the block's own transactions.
@@ -186,8 +186,8 @@ def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -
 
 
 LEAVES: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Leaves]]] = {
-    1: _first,
-    2: _second,
+    1: _encode_leaves_v1,
+    2: _encode_leaves_v2,
 }
 """The leaf encoder for each version (`Level.leaf`). It receives the accounts that the block
 read.

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.state import BlockInput, StateReader, own
+from tallystick.contracts.state import BlockInput, StateReader, decode_record
 from tallystick.network.proofs.expiry_windows import (
     ATTESTS,
     BYTES_ONLY,
@@ -54,7 +54,7 @@ WINDOWS_PER_BLOCK_MAX: Final = 64
 After a one-day outage, closing the one-minute windows takes 23 blocks.
 """
 
-LAPSING_SHARE: Final = 4
+TRANSACTIONS_PER_EXPIRY: Final = 4
 """A block may expire one held payment per this many transactions of its capacity.
 
 Expiring a payment costs 30 times as much as hashing its entry.
@@ -68,7 +68,7 @@ TAKES_NO_ID: Final = frozenset(_FLAGS)
 """The numbers of the rejection reasons that leave the transaction's id unused."""
 
 
-class Lapsing(NamedTuple):
+class HeldPaymentExpiry(NamedTuple):
     """The information about held payments that is needed to close expiry windows."""
 
     decided: int
@@ -112,7 +112,7 @@ def window_records(
     block: BlockInput,
     consumed: Mapping[int, bytes],
     entries_max: int,
-    lapsing: Lapsing,
+    lapsing: HeldPaymentExpiry,
 ) -> tuple[dict[bytes, bytes], list[bytes]]:
     """Return the expiry window records that a block changes, and the entries it hashed for closing.
 
@@ -122,7 +122,8 @@ def window_records(
     hashes; 0 closes no window.
     """
     mark = present(
-        own(WINDOWS_MARK, state.record(WINDOWS_KEY)), "the expiry window progress record is missing"
+        decode_record(WINDOWS_MARK, state.record(WINDOWS_KEY)),
+        "the expiry window progress record is missing",
     )
     current_ms = window_start(block.time_ms, block.parameters.window_ms)
     records = {}
@@ -130,7 +131,7 @@ def window_records(
         if start_ms < current_ms:
             broken("a transaction was ordered into a closed expiry window", start_ms=start_ms)
         key = window_key(start_ms)
-        before = own(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
+        before = decode_record(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
         records[key] = OPEN_WINDOW.encode(
             OpenWindow(
                 before.count + len(entries) // ENTRY_BYTES,
@@ -138,7 +139,7 @@ def window_records(
                 next_running(before.running, entries),
             )
         )
-    closing = _Closing(state, block, mark, entries_max, lapsing)
+    closing = _WindowCloser(state, block, mark, entries_max, lapsing)
     if entries_max:
         closing.work()
     records.update(closing.records)
@@ -151,7 +152,7 @@ def window_records(
     return records, closing.hashed
 
 
-class _Closing:
+class _WindowCloser:
     """Closes expiry windows, oldest first, within one block's work budget.
 
     A block hashes up to as many entries as it can order, so closing keeps up with any load. A
@@ -166,7 +167,7 @@ class _Closing:
         block: BlockInput,
         mark: WindowsMark,
         entries_max: int,
-        lapsing: Lapsing,
+        lapsing: HeldPaymentExpiry,
     ) -> None:
         self.oldest_ms = mark.oldest_ms
         self.peaks = Peaks(mark.hashed, mark.peaks)
@@ -179,7 +180,7 @@ class _Closing:
         self._waits = lapsing.waits
         # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
         # transaction limit.
-        self._lapsing = -(-max(0, entries_max - lapsing.decided) // LAPSING_SHARE)
+        self._lapsing = -(-max(0, entries_max - lapsing.decided) // TRANSACTIONS_PER_EXPIRY)
 
     def work(self) -> None:
         """Close expiry windows until the block's budget is used up or none are left."""
@@ -189,7 +190,7 @@ class _Closing:
             if self.oldest_ms > self._mark.newest_ms:
                 self.oldest_ms = self._mark.current_ms  # all remaining windows are empty
                 return
-            opened = own(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
+            opened = decode_record(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
             if opened is not None and not self._closed(opened):
                 return
             self.oldest_ms += self._window_ms

@@ -6,7 +6,7 @@ Review decisions and dual approval are handled in `tallystick.contracts.holds`.
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.state import Account, WorkingSet, own
+from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     APPOINTMENT,
     AppointmentRecord,
@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions import Appoint
 
 def appointment_of(working: WorkingSet, participant: int) -> AppointmentRecord | None:
     """Return the bank's current reviewer appointment, or None if it has made none."""
-    return own(APPOINTMENT, working.record(appointment_key(participant)))
+    return decode_record(APPOINTMENT, working.record(appointment_key(participant)))
 
 
 def may_decide(working: WorkingSet, name: bytes, account: Account) -> bool:

@@ -8,14 +8,14 @@ The roles' permissions are enforced in `tallystick.contracts.governance`,
 `tallystick.contracts.membership` and `tallystick.contracts.upgrade`.
 """
 
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, own
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     GOVERNOR,
     LIFE,
     LIFE_KEY,
     ROLE,
-    LifeRecord,
+    GovernorActivityRecord,
     role_key,
 )
 from tallystick.network.wire.errors import present
@@ -25,22 +25,22 @@ from tallystick.network.wire.ids import ParticipantId
 
 def holder_of(working: WorkingSet, role: str) -> bytes | None:
     """Return the id of the account that currently holds `role`, or None if it is unassigned."""
-    record = own(ROLE, working.record(role_key(role)))
+    record = decode_record(ROLE, working.record(role_key(role)))
     if record is not None:
         return record.holder
     if role == GOVERNOR:
-        founded = own(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+        founded = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
         bank = present(founded, "the ledger has no validator set record").governor
         return account_id(working.chain, ParticipantId(bank), 0)
     return holder_of(working, GOVERNOR) if role == COMPLIANCE else None
 
 
-def governs(working: WorkingSet, account: bytes) -> bool:
+def is_governor(working: WorkingSet, account: bytes) -> bool:
     """Return whether `account` holds the governor role."""
     return account == holder_of(working, GOVERNOR)
 
 
-def note_life(working: WorkingSet) -> None:
+def record_governor_activity(working: WorkingSet) -> None:
     """Record the block time as the governor's last activity, if the level supports a successor."""
     if "life" in dict(working.level.records):
-        working.written[LIFE_KEY] = LIFE.encode(LifeRecord(1, working.time_ms))
+        working.written[LIFE_KEY] = LIFE.encode(GovernorActivityRecord(1, working.time_ms))

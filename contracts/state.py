@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
 from tallystick.contracts.aml.active_limits import active_rules
-from tallystick.contracts.aml.evaluation import JUDGEMENTS
+from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.deadlines import reserved_since_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
@@ -216,7 +216,7 @@ class Participant(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     """The serial number of the next account that the participant opens."""
 
 
-class Retired(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class RetiredValidator(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The id and keys of a former validator, none of which may be reused."""
 
     id: MemberId
@@ -238,7 +238,7 @@ class Membership(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     governor: U32
     members: Annotated[tuple[MemberEntry, ...], Meta(min_length=1, max_length=bounds.MEMBERS_MAX)]
     spares: Annotated[tuple[SpareEntry, ...], Meta(max_length=bounds.SPARES_MAX)]
-    retired: Annotated[tuple[Retired, ...], Meta(max_length=2**16)]
+    retired: Annotated[tuple[RetiredValidator, ...], Meta(max_length=2**16)]
     checkpoint_keys: Annotated[tuple[BlsKey, ...], Meta(max_length=bounds.MEMBERS_MAX)]
     """One key per validator, in the order of `members`. Empty if the network has no checkpoints."""
 
@@ -326,7 +326,7 @@ class BlockInput:
     """The number of assets in the genesis document, which limits how many can be added."""
 
 
-class Ended(Struct, frozen=True, gc=False):
+class ResolvedPayment(Struct, frozen=True, gc=False):
     """A payment that was held in an earlier block, with its final outcome in this block."""
 
     digest: TxDigest
@@ -341,7 +341,7 @@ class Ended(Struct, frozen=True, gc=False):
     """The `Cause` that resolved the payment, as a number."""
 
 
-class Ending(Struct, frozen=True, gc=False):
+class PendingResolution(Struct, frozen=True, gc=False):
     """A resolved held payment whose funds move after the block's transactions have executed."""
 
     digest: TxDigest
@@ -380,7 +380,7 @@ class BlockResult:
     """Each transaction's encoded `ShownFindings` (or empty bytes), if outcomes only commit to
     them.
     """
-    ended: Sequence[Ended] = ()
+    ended: Sequence[ResolvedPayment] = ()
     """The held payments that this block resolved, in outcome order.
 
     Their funds move in this order after all of the block's transactions. A consumer that applies
@@ -388,7 +388,7 @@ class BlockResult:
     """
 
 
-class OwnAccounts(dict[bytes, Account | None]):
+class WorkingAccounts(dict[bytes, Account | None]):
     """A block's modifiable copies of accounts, by id, loaded lazily from the parent state.
 
     The value is None if the account does not exist.
@@ -406,7 +406,7 @@ class OwnAccounts(dict[bytes, Account | None]):
         return found
 
 
-class OwnAssets(dict[str, Asset | None]):
+class WorkingAssets(dict[str, Asset | None]):
     """A block's view of assets, by code, loaded lazily from the parent state.
 
     The value is None if the asset does not exist.
@@ -417,7 +417,7 @@ class OwnAssets(dict[str, Asset | None]):
         self._read = state.record
 
     def __missing__(self, code: str) -> Asset | None:
-        found = self[code] = own(ASSET, self._read(asset_key(code)))
+        found = self[code] = decode_record(ASSET, self._read(asset_key(code)))
         return found
 
 
@@ -428,7 +428,7 @@ class WorkingSet:
         self.state = state
         self.level = level_of(state)
         """The protocol level under which the block executes."""
-        self.judge = JUDGEMENTS[self.level.aml]
+        self.judge = AML_EVALUATORS[self.level.aml]
         """This level's AML evaluation function; see `tallystick.contracts.aml.evaluation`."""
         self.chain = block.chain
         self.height = block.height
@@ -437,7 +437,7 @@ class WorkingSet:
         self.founding_assets = block.founding_assets
         self.hour = hour_of(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
-        self.accounts = OwnAccounts(state)
+        self.accounts = WorkingAccounts(state)
         self.changed: dict[bytes, Account] = {}
         """The accounts that the block has changed. Contracts must add every account that they
         modify.
@@ -451,7 +451,7 @@ class WorkingSet:
         """Like `taken`, for keys that earlier blocks used and that are still reserved. Read once
         per block.
         """
-        self.assets = OwnAssets(state)
+        self.assets = WorkingAssets(state)
         self.participants: dict[int, Participant] = {}
         self.issued: dict[str, int] = {}
         """The minor units issued in this block, by asset code."""
@@ -460,7 +460,7 @@ class WorkingSet:
         self.written: dict[bytes, bytes | None] = {}
         """All other records written so far in this block, by key. None means deleted."""
 
-        self.ending: list[Ending] = []
+        self.ending: list[PendingResolution] = []
         """The held payments from earlier blocks that this block has resolved so far."""
 
     def versions(self) -> list[tuple[Account | None, Account]]:
@@ -479,7 +479,7 @@ class WorkingSet:
         """Return the record of a participant that is known to exist."""
         found = self.participants.get(number)
         if found is None:
-            stored = own(PARTICIPANT, self.state.record(participant_key(number)))
+            stored = decode_record(PARTICIPANT, self.state.record(participant_key(number)))
             found = present(
                 stored, "the record of an account's participant is missing", participant=number
             )
@@ -507,7 +507,7 @@ class WorkingSet:
         return changed
 
 
-def own(codec: Codec[T], value: bytes | None) -> T | None:
+def decode_record(codec: Codec[T], value: bytes | None) -> T | None:
     """Decode a record that this node wrote itself, or return None if `value` is None.
 
     Raises `InvariantError` if decoding fails, because that indicates a bug.

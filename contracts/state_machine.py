@@ -18,10 +18,10 @@ from typing import Any, Final
 from tallystick.contracts import outcomes
 from tallystick.contracts.accounts import open_account, replace_keys
 from tallystick.contracts.attestations import attest
-from tallystick.contracts.authorization import meets
-from tallystick.contracts.deadlines import orderable_until, ordering_fault, reserved_since_ms
+from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.deadlines import deadline_error, orderable_until, reserved_since_ms
 from tallystick.contracts.governance import change
-from tallystick.contracts.holds import decide, lapse, settle_ended, waits_still
+from tallystick.contracts.holds import decide, expire_entries, is_still_held, settle_resolved
 from tallystick.contracts.invariants import (
     check_consumed_once,
     check_records,
@@ -33,7 +33,7 @@ from tallystick.contracts.membership import activate_spare, change_members
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, level_in
 from tallystick.contracts.receipt_leaves import LEAVES, leaves_of_ended
-from tallystick.contracts.replay_protection import Lapsing, consume, window_records
+from tallystick.contracts.replay_protection import HeldPaymentExpiry, consume, window_records
 from tallystick.contracts.reviewers import appoint
 from tallystick.contracts.state import (
     Account,
@@ -234,7 +234,7 @@ def _ordering_fault(
         if transaction.lane != lane:
             return RejectReason.WRONG_LANE
         if not earliest_ms <= transaction.valid_until_ms <= latest_ms:
-            return ordering_fault(transaction.valid_until_ms, time_ms, validity_ms)
+            return deadline_error(transaction.valid_until_ms, time_ms, validity_ms)
         if again and (taken.get(checked.key) == checked.digest or checked.body_id in rejected):
             return RejectReason.ALREADY_ORDERED
     return None
@@ -255,11 +255,11 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         level, contracts = LEVELS[1], _RAISING
     made = [_decide(working, checked, contracts) for checked in block.transactions]
     consumed, rejected = consume(block, made)
-    lapsing = Lapsing(len(working.ending), partial(waits_still, working))
+    lapsing = HeldPaymentExpiry(len(working.ending), partial(is_still_held, working))
     windows, closing = window_records(state, block, consumed, entries_max, lapsing)
     if level.lapses:
-        lapse(working, closing)
-    ended = settle_ended(working)
+        expire_entries(working, closing)
+    ended = settle_resolved(working)
     records = working.records()
     records.update(windows)
     leaves = LEAVES[level.leaf](block, made, working.accounts)
@@ -292,7 +292,7 @@ def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contra
     payer = working.accounts[transaction.account]
     if payer is None:
         return outcomes.UNKNOWN_ACCOUNT
-    if not meets(payer, transaction.witnesses):
+    if not meets_threshold(payer, transaction.witnesses):
         return outcomes.WRONG_KEYS
     key, taken = checked.key, working.taken
     if key in taken or key in working.taken_before:

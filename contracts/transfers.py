@@ -11,8 +11,8 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import NO_LIMITS
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.deadlines import settle_by_passed
-from tallystick.contracts.fraud_score import scored
-from tallystick.contracts.holds import ask_a_person
+from tallystick.contracts.fraud_score import apply_fraud_score
+from tallystick.contracts.holds import hold_for_review
 from tallystick.contracts.outcomes import Decision, rejected, settled
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.wire.reason_codes import RejectReason
@@ -50,12 +50,12 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     limits = working.rules.get((code, debtor.tier), NO_LIMITS)
     findings, reason = working.judge(limits, amount_minor, window.sent_minor(hour))
     if limits.score is not None and type(transaction) is Payment:
-        findings, reason = scored(
+        findings, reason = apply_fraud_score(
             working, transaction, limits.score, limits.people, findings, reason
         )
     if reason is not None:
         if type(transaction) is Payment:
-            return ask_a_person(working, transaction, debtor, limits, findings, reason)
+            return hold_for_review(working, transaction, debtor, limits, findings, reason)
         return rejected(reason, findings)
     balance_minor = debtor.balance(code)
     if balance_minor < amount_minor:

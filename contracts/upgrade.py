@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.deadlines import ready_counts
+from tallystick.contracts.deadlines import is_readiness_valid
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.protocol_levels import (
     LEVEL,
@@ -26,16 +26,16 @@ from tallystick.contracts.protocol_levels import (
     Level,
     LevelRecord,
     format_of,
-    meaning_of,
+    level_digest,
 )
-from tallystick.contracts.roles import governs
+from tallystick.contracts.roles import is_governor
 from tallystick.contracts.state import (
     MEMBERS_KEY,
     MEMBERSHIP,
     Account,
     Membership,
     WorkingSet,
-    own,
+    decode_record,
 )
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.errors import present
@@ -57,14 +57,15 @@ def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
     TOO_FEW_READY.
     """
     now = present(
-        own(MEMBERSHIP, working.state.record(MEMBERS_KEY)), "the ledger has no validator set record"
+        decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY)),
+        "the ledger has no validator set record",
     )
-    if not governs(working, wish.account):
+    if not is_governor(working, wish.account):
         return outcomes.NOT_PERMITTED
     level = LEVELS.get(wish.level)
     if level is None or wish.level != working.level.number + 1:
         return outcomes.WRONG_LEVEL
-    if wish.meaning != meaning_of(level):
+    if wish.meaning != level_digest(level):
         return outcomes.OTHER_MEANING
     if not _enough_ready(working, wish, now):
         return outcomes.TOO_FEW_READY
@@ -85,7 +86,7 @@ def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
     }
 
 
-def ready_wanted(members: MemberSet) -> int:
+def ready_count_required(members: MemberSet) -> int:
     """Return how many validators must be ready for an upgrade: a quorum plus one, or all if
     fewer.
     """
@@ -95,11 +96,11 @@ def ready_wanted(members: MemberSet) -> int:
 def _enough_ready(working: WorkingSet, wish: RaiseLevel, now: Membership) -> bool:
     """Return whether there are enough readiness statements and all are authentic and unexpired."""
     members = MemberSet.of(now.voting(), working.engine)
-    if len(wish.ready) < ready_wanted(members):
+    if len(wish.ready) < ready_count_required(members):
         return False
     for ready in wish.ready:
         key = members.vote_keys.get(ready.member)
-        if key is None or not ready_counts(ready.until_ms, working.time_ms):
+        if key is None or not is_readiness_valid(ready.until_ms, working.time_ms):
             return False
         said = ready_message(wish.chain, wish.lane, wish.level, wish.meaning, ready.until_ms)
         if not verify_vote(key, said, ready.signature):

@@ -92,7 +92,7 @@ def dials(me: NodeId, peer: NodeId) -> bool:
     return role_of(me) is Role.OBSERVER or me < peer
 
 
-def objection(mine: Hello, theirs: Hello, authenticated: NodeId) -> str | None:
+def hello_error(mine: Hello, theirs: Hello, authenticated: NodeId) -> str | None:
     """Validate a peer's hello, and return the refusal message for its operator or None if it is
     valid.
 

@@ -36,7 +36,7 @@ WORDS_MAX: Final = 300
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class ProviderEndpoints:
     """An identity provider's endpoints, from its discovery document. Missing endpoints are
     empty.
     """
@@ -50,7 +50,7 @@ class Offer:
 
 
 @dataclass(frozen=True, slots=True)
-class Granted:
+class TokenResponse:
     """The tokens returned by a successful token request."""
 
     token: str
@@ -92,7 +92,7 @@ class Issuer:
         """
         self.url = url
         self._authority, self._certificate = authority, certificate
-        self.known: Offer | None = None
+        self.known: ProviderEndpoints | None = None
         """The most recently discovered endpoints, or None before the first discovery."""
         self.clock_ahead_s = 0.0
         """How many seconds the provider's clock was ahead of the local clock at its last
@@ -100,7 +100,7 @@ class Issuer:
         """
         _check_address(url, "the issuer")
 
-    async def offer(self) -> Offer:
+    async def offer(self) -> ProviderEndpoints:
         """Fetch the provider's discovery document and return its endpoints.
 
         Like all methods of this class, raises `OperationalError` on failure.
@@ -126,14 +126,14 @@ class Issuer:
         }
         if not named["keys"]:
             raise OperationalError(f"the discovery document at {address} has no jwks_uri")
-        self.known = Offer(**named, secret_in_form=_wants_form(found))
+        self.known = ProviderEndpoints(**named, secret_in_form=_wants_form(found))
         return self.known
 
     async def keys(self) -> bytes:
         """Fetch the provider's JSON Web Key Set, without validating it."""
         return await self._call((await self.offer()).keys)
 
-    async def grant(self, client: Client, form: Mapping[str, str]) -> Granted:
+    async def grant(self, client: Client, form: Mapping[str, str]) -> TokenResponse:
         """Request tokens with `form`, such as `{"grant_type": "client_credentials"}`.
 
         The client uses a single authentication method (RFC 6749, 2.3). A secret goes in the header,
@@ -165,7 +165,7 @@ class Issuer:
             raise OperationalError(
                 f"the response from identity provider {self.url} contains no token"
             )
-        return Granted(token, float(lasts_s) if isinstance(lasts_s, int) else 0.0, id_token)
+        return TokenResponse(token, float(lasts_s) if isinstance(lasts_s, int) else 0.0, id_token)
 
     async def _call(
         self, address: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
@@ -180,7 +180,7 @@ class Issuer:
                 aiohttp.ClientSession(
                     connector=aiohttp.TCPConnector(
                         ssl=await asyncio.to_thread(self._context),
-                        resolver=_OwnThread(),
+                        resolver=_ThreadResolver(),
                         force_close=True,
                     ),
                     cookie_jar=aiohttp.DummyCookieJar(),
@@ -203,7 +203,7 @@ class Issuer:
             raise OperationalError(f"{address}: {_why(error)}") from None
         self.clock_ahead_s = _ahead_s(answer.headers.get("Date"))
         if answer.status != 200:
-            raise OperationalError(f"{address} returned HTTP {answer.status}{_complaint(found)}")
+            raise OperationalError(f"{address} returned HTTP {answer.status}{_oauth_error(found)}")
         return found
 
     def _context(self) -> ssl.SSLContext:
@@ -221,7 +221,7 @@ class Issuer:
         return context
 
 
-class _OwnThread(AbstractResolver):
+class _ThreadResolver(AbstractResolver):
     """A DNS resolver that uses a dedicated thread for each lookup.
 
     An unresponsive DNS server would otherwise block the event loop's small thread pool.
@@ -327,7 +327,7 @@ def _check_address(address: str, what: str) -> None:
         raise OperationalError(f"{what} must be an https:// URL, but is {_short(address)}")
 
 
-def _complaint(data: bytes) -> str:
+def _oauth_error(data: bytes) -> str:
     """Format the OAuth error in a response (RFC 6749, 5.2) as a message suffix, or return ""."""
     with suppress(ValueError, RecursionError):
         found = json.loads(data)

@@ -45,7 +45,7 @@ GARBAGE_MAX = 8
 
 GARBAGE_FORGOTTEN_MS = 10_000
 
-BANISHED_MS = 30_000
+PEER_BAN_MS = 30_000
 """How long a peer is banned after it sends too many invalid messages."""
 
 
@@ -107,11 +107,11 @@ class PeerBudget:
         self._garbage += 1
         if self._garbage <= GARBAGE_MAX:
             return False
-        self._banished_until_ms = now_ms + BANISHED_MS
+        self._banished_until_ms = now_ms + PEER_BAN_MS
         self._garbage = 0
         self._forgotten_at_ms = now_ms
         return True
 
-    def banished(self, now_ms: int) -> bool:
+    def is_banned(self, now_ms: int) -> bool:
         """Return whether the peer is currently banned."""
         return now_ms < self._banished_until_ms

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from tallystick.common.background_tasks import in_background
 from tallystick.network.handshake import PROTOCOL_VERSION, Hello, role_of
-from tallystick.network.transport.peer_connections import Links, Listen
+from tallystick.network.transport.peer_connections import Links, ListenAddress
 from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import Genesis
@@ -38,23 +38,23 @@ from tallystick.node.core.replica import Replica
 from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import GATHER, Pruner, archiving
+from tallystick.node.maintenance.prune.online_pruner import IDLE_PAUSE_DIVISOR, Pruner, archiving
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
     certified_key,
     check_id,
     check_members,
-    check_standing,
+    check_not_removed,
     checkpoint_signer,
     genesis_of,
     peers_of,
-    put_out,
+    removal_message,
 )
-from tallystick.node.runtime.checkpoint_key import Keys
+from tallystick.node.runtime.checkpoint_key import NodeSigners
 from tallystick.node.runtime.clock import Clock, WallClock
-from tallystick.node.runtime.config_reload import Rereading
-from tallystick.node.runtime.crash_report import reserve_room
+from tallystick.node.runtime.config_reload import ConfigReloader
+from tallystick.node.runtime.crash_report import reserve_space
 from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.runtime.event_loop import Driver
@@ -65,12 +65,12 @@ from tallystick.node.runtime.signature_workers import (
     thread_verifiers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
-from tallystick.node.runtime.upgrade_readiness import Readiness
+from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_encryption_key import KeyEncryption
-from tallystick.node.storage.key_rotation import Rekeying, not_yet
+from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
 from tallystick.server.http.credential_store import Credentials
@@ -78,20 +78,20 @@ from tallystick.server.http.expiry_monitor import watch_expiring
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.version import release
 from tallystick.server.process.log_setup import configure_logging
-from tallystick.server.process.supervisor import EXIT_HALTED, Part, Supervisor
+from tallystick.server.process.supervisor import EXIT_HALTED, NodeComponent, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 
 CoreT = TypeVar("CoreT")
 
-STANDING_SECONDS = 1.0
+REMOVAL_CHECK_SECONDS = 1.0
 """Interval between checks for peers reporting that this validator was removed."""
 
 _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
-class Composed:
+class AssembledNode:
     """An assembled node that has not been started. Start `parts` in order and stop them in
     reverse.
     """
@@ -100,7 +100,7 @@ class Composed:
     driver: Driver[Any, Any]
     links: Links
     api: "_Listener"
-    parts: tuple[Part, ...]
+    parts: tuple[NodeComponent, ...]
     wait_halted: Callable[[], Awaitable[str]]
     """Waits for a halt that must end the process, and returns the reason."""
     reread: Callable[[], None] = lambda: None
@@ -125,7 +125,7 @@ class _Listener:
         self.port = await self.server.start(self.host, self.wanted_port)
 
 
-def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
+def compose_node(config: NodeConfig, clock: Clock | None = None) -> AssembledNode:
     """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
     the configuration, keys or data are unusable.
     """
@@ -139,22 +139,22 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     me = NodeId(config.id)
     signer = FileVoteSigner(me, present(config.vote_key, "validator has no vote key"))
     checkpoints = checkpoint_signer(config, genesis)
-    world = _World(config, genesis, clock)
+    world = _SharedComponents(config, genesis, clock)
     with ExitStack() as opened:
         guard = GuardFile(present(config.guard, "validator has no double-sign guard"))
         opened.callback(guard.close)
         store = _store(config)
         opened.callback(store.close)
-        replica = _begun(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
+        replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
         checkpoint_key = None if checkpoints is None else checkpoints.public_key
-        check_standing(config, replica.ledger)
+        check_not_removed(config, replica.ledger)
         check_members(config, replica.ledger, signer.public_key, checkpoint_key)
         world.follow(replica.ledger)
         replica.checkpoints.signer = checkpoints
         driver = world.driver(
-            replica, DiskWriter(store, guard, health=world.health), Keys(signer, checkpoints)
+            replica, DiskWriter(store, guard, health=world.health), NodeSigners(signer, checkpoints)
         )
-        driver.leadership.readiness = Readiness(signer, replica.ledger, config.data)
+        driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
         rules = ScoredPayments(lambda: driver.reader, world.network.digest)
         scored = asking(config.score_service, driver, rules, clock, world.telemetry.registry)
         parts = ApiParts(
@@ -171,13 +171,13 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         more = (
             *_rekeying(config, store),
             *_pruning(config, replica.ledger, store, driver),
-            _standing(config, replica.ledger, world.links),
-            *((Part("scores", _nothing, scored.close),) if scored else ()),
+            _removal_watcher(config, replica.ledger, world.links),
+            *((NodeComponent("scores", _nothing, scored.close),) if scored else ()),
         )
         return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
 
 
-def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
+def compose_observer(config: NodeConfig, clock: Clock | None = None) -> AssembledNode:
     """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
     has no vote key.
     """
@@ -185,11 +185,13 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
         raise OperationalError(f"{config.source} configures a validator: use `tallystick node run`")
     clock = clock or WallClock()
     genesis = genesis_of(config)
-    world = _World(config, genesis, clock)
+    world = _SharedComponents(config, genesis, clock)
     with ExitStack() as opened:
         store = _store(config)
         opened.callback(store.close)
-        follower = _begun(lambda: Follower(NodeId(config.id), genesis, store, clock.steady_ms()))
+        follower = _construct_core(
+            lambda: Follower(NodeId(config.id), genesis, store, clock.steady_ms())
+        )
         world.follow(follower.ledger)
         driver = world.driver(follower, DiskWriter(store, None, health=world.health), None)
         observer = Observer(follower.status, clock, config.observer_lag_alarm_ms)
@@ -202,17 +204,17 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             **world.access,
         )
         listener = world.listener(parts, make_observer_app(parts))
-        looking = Part("observer", observer.start, observer.stop)
+        looking = NodeComponent("observer", observer.start, observer.stop)
         more = (
             *_rekeying(config, store),
             *_pruning(config, follower.ledger, store, driver),
             looking,
         )
-        wait_halted = partial(observer.wait_beyond_repair, driver.wait_halted)
+        wait_halted = partial(observer.wait_for_fatal_halt, driver.wait_halted)
         return world.composed(driver, listener, opened.pop_all(), more, wait_halted)
 
 
-class _World:
+class _SharedComponents:
     """Components shared by validators and observers. Their files are read and validated here,
     before any lock is taken.
     """
@@ -241,7 +243,7 @@ class _World:
         )
         self.access = self._access()
         self._context = self.credentials.context(config.tls_certificate, config.tls_key)
-        self._rereading = Rereading(self._reread)
+        self._rereading = ConfigReloader(self._reread)
         self._log_anew: Callable[[], None] = lambda: None
         self._watch_configuration()
 
@@ -250,7 +252,9 @@ class _World:
         self.links.admit_by(partial(may_connect, ledger))
         self.network.follow(lambda: (ledger.members, ledger.voters))
 
-    def driver(self, replica: Any, writer: DiskWriter, signer: Keys | None) -> Driver[Any, Any]:
+    def driver(
+        self, replica: Any, writer: DiskWriter, signer: NodeSigners | None
+    ) -> Driver[Any, Any]:
         """Create the driver for `replica`. `signer` is None for a node that does not sign."""
         return Driver(
             replica,
@@ -314,7 +318,7 @@ class _World:
 
         def take_over() -> dict[str, object]:
             taken, later = changes(self.config, now)
-            self.links.take_over(peers, identity)
+            self.links.reconfigure(peers, identity)
             self._context.load_cert_chain(now.tls_certificate, now.tls_key)
             if now.log_level != self.config.log_level:
                 configure_logging(now.name, now.log_level)
@@ -348,9 +352,9 @@ class _World:
         driver: Driver[Any, Any],
         listener: _Listener,
         opened: ExitStack,
-        more: tuple[Part, ...],
+        more: tuple[NodeComponent, ...],
         wait_halted: Callable[[], Awaitable[str]],
-    ) -> Composed:
+    ) -> AssembledNode:
         """Put the components in startup order: storage, the driver, then peers and the API.
         `opened` closes the files.
 
@@ -363,23 +367,23 @@ class _World:
                 await self.verifiers.close()
 
         self.links.attach(driver)
-        self._log_anew = driver.log_anew
+        self._log_anew = driver.rebind_logger
         parts = (
-            Part("storage", self._reserve, close),
-            Part("disk health", self.health.start, self.health.stop),
-            Part("driver", driver.start, driver.stop),
-            Part("peers", self.links.start, self.links.stop),
+            NodeComponent("storage", self._reserve, close),
+            NodeComponent("disk health", self.health.start, self.health.stop),
+            NodeComponent("driver", driver.start, driver.stop),
+            NodeComponent("peers", self.links.start, self.links.stop),
             *more,
-            Part("configuration", self._rereading.start, self._rereading.stop),
-            Part("leadership", _nothing, driver.leadership.resign),
-            Part("api", listener.start, listener.server.stop),
+            NodeComponent("configuration", self._rereading.start, self._rereading.stop),
+            NodeComponent("leadership", _nothing, driver.leadership.resign),
+            NodeComponent("api", listener.start, listener.server.stop),
         )
         reread = self._rereading.ask
-        return Composed(self.config, driver, self.links, listener, parts, wait_halted, reread)
+        return AssembledNode(self.config, driver, self.links, listener, parts, wait_halted, reread)
 
     async def _reserve(self) -> None:
         try:
-            await asyncio.to_thread(reserve_room, self.config.data / "diagnosis")
+            await asyncio.to_thread(reserve_space, self.config.data / "diagnosis")
         except OSError as error:
             _log.warning("no room for a diagnosis", why=str(error))
 
@@ -398,7 +402,7 @@ def links_of(config: NodeConfig, clock: Clock) -> Links:
 def _links(config: NodeConfig, network: Network, clock: Clock) -> Links:
     me = NodeId(config.id)
     hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, me, role_of(me).value)
-    listen = Listen(config.peer_host, config.peer_port) if config.role == "member" else None
+    listen = ListenAddress(config.peer_host, config.peer_port) if config.role == "member" else None
     return Links(
         hello,
         Identity(config.tls_key, config.tls_certificate),
@@ -419,7 +423,7 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
             return process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
 
 
-def _begun(make: Callable[[], CoreT]) -> CoreT:
+def _construct_core(make: Callable[[], CoreT]) -> CoreT:
     """Construct the core from the database, converting an undecodable record into an
     `OperationalError`.
     """
@@ -432,7 +436,7 @@ def _begun(make: Callable[[], CoreT]) -> CoreT:
         ) from None
 
 
-def _made(folder: Path) -> Path:
+def _prepare_data_folder(folder: Path) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if (sentence := unfinished(folder)) is not None:
         raise OperationalError(sentence)
@@ -442,11 +446,13 @@ def _made(folder: Path) -> Path:
 def _store(config: NodeConfig) -> NodeStore:
     """Open the node's database with the keys configured in [storage]."""
     keys = open_keys(config.storage.sources, config.source.parent)
-    not_yet()
-    return open_store(_made(config.data), keys, f"`tallystick node seal --config {config.source}`")
+    ignore_rekey_signal()
+    return open_store(
+        _prepare_data_folder(config.data), keys, f"`tallystick node seal --config {config.source}`"
+    )
 
 
-def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Part, ...]:
+def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[NodeComponent, ...]:
     """Return the key rotation component if the store is encrypted. It reloads the configuration to
     find the new key.
     """
@@ -460,11 +466,11 @@ def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Part, ...]:
             raise OperationalError(str(error)) from None
         return open_keys(now.storage.sources, now.source.parent)
 
-    rekeying = Rekeying(store, keys)
-    return (Part("rekeying", rekeying.start, rekeying.stop),)
+    rekeying = KeyRotationService(store, keys)
+    return (NodeComponent("rekeying", rekeying.start, rekeying.stop),)
 
 
-def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
+def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> NodeComponent:
     """Return a component that stops the node when more than f peers report that it was removed from
     the validator set.
 
@@ -473,11 +479,11 @@ def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
 
     async def look() -> None:
         while True:
-            await asyncio.sleep(STANDING_SECONDS)
+            await asyncio.sleep(REMOVAL_CHECK_SECONDS)
             members = ledger.members
             say_so = sum(1 for peer in links.put_out_by if peer in members)
             if config.id in members and say_so > len(members) - members.quorum:
-                raise OperationalError(f"{say_so} validators report that {put_out(config)}")
+                raise OperationalError(f"{say_so} validators report that {removal_message(config)}")
 
     looking: list[asyncio.Task[None]] = []
 
@@ -488,12 +494,12 @@ def _standing(config: NodeConfig, ledger: Ledger, links: Links) -> Part:
         looking[0].cancel()
         await asyncio.wait(looking)
 
-    return Part("standing", start, stop)
+    return NodeComponent("standing", start, stop)
 
 
 def _pruning(
     config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
-) -> tuple[Part, ...]:
+) -> tuple[NodeComponent, ...]:
     """Return the pruning component if an archive is configured. Archive files are encrypted with
     the store's current key.
     """
@@ -506,7 +512,7 @@ def _pruning(
         return Archive(folder, keys)
 
     keep_ms = config.storage.keep_days * 86_400_000
-    gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / GATHER
+    gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
     next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
     pruner = Pruner(next_gone, driver.forget, gather_s)
-    return (Part("pruning", pruner.start, pruner.stop),)
+    return (NodeComponent("pruning", pruner.start, pruner.stop),)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.server.config import toml_fault
+from tallystick.server.config import describe_toml_error
 
 Role = Literal["member", "observer"]
 Verifiers = Literal["inline", "threads", "processes"]
@@ -319,7 +319,7 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
     try:
         document = tomllib.loads(text_of(data))
     except ValueError as error:
-        raise ConfigError(path, [f"is not valid TOML: {toml_fault(error)}"]) from None
+        raise ConfigError(path, [f"is not valid TOML: {describe_toml_error(error)}"]) from None
     errors: list[str] = []
     values = _values(NodeConfig, document, path.parent, "", errors)
     if errors:
@@ -359,8 +359,8 @@ def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
         for entry in fields(NodeConfig)
         if entry.compare and getattr(before, entry.name) != getattr(now, entry.name)
     ]
-    taken += [name for name in differing if name in _TAKEN_OVER]
-    later = [name for name in differing if name not in (*_TAKEN_OVER, "peers", "storage")]
+    taken += [name for name in differing if name in _RELOADABLE_SETTINGS]
+    later = [name for name in differing if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")]
     later += [
         f"storage.{entry.name}"
         for entry in fields(StorageConfig)
@@ -370,7 +370,7 @@ def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
     return taken, later
 
 
-_TAKEN_OVER: Final = ("tls_key", "tls_certificate", "log_level")
+_RELOADABLE_SETTINGS: Final = ("tls_key", "tls_certificate", "log_level")
 _KEYS_OF_DATA: Final = ("key", "new_key")
 """Storage settings that `tallystick node rekey` applies."""
 

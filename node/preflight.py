@@ -17,7 +17,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig, PeerConfig, text_of
-from tallystick.node.core.allowed_peers import was_put_out
+from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 
@@ -66,15 +66,15 @@ def check_id(config: NodeConfig, genesis: Genesis) -> None:
         )
 
 
-def check_standing(config: NodeConfig, ledger: Ledger) -> None:
+def check_not_removed(config: NodeConfig, ledger: Ledger) -> None:
     """Check that this validator has not been removed. A removed validator cannot sign or connect,
     and would wait forever.
     """
-    if was_put_out(ledger, NodeId(config.id)):
-        raise OperationalError(put_out(config))
+    if was_removed(ledger, NodeId(config.id)):
+        raise OperationalError(removal_message(config))
 
 
-def put_out(config: NodeConfig) -> str:
+def removal_message(config: NodeConfig) -> str:
     """Return the error message for a validator that was removed from the network."""
     return (
         f"{config.name} ({config.id}) was removed from the validator set, and its id and keys "
@@ -114,7 +114,7 @@ def check_writable(path: Path, what: str) -> None:
         raise OperationalError(f"{what} {path} is not writable by this user")
 
 
-def check_room(folder: Path) -> None:
+def check_free_space(folder: Path) -> None:
     """Check that the disk for `folder` has enough free space to start a node. The folder need not
     exist yet.
     """

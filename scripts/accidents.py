@@ -22,14 +22,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from localnet.network import LocalNetwork, Running, Trouble, tail
+from localnet.network import ChildProcess, LocalNetwork, ScriptError, tail
 from localnet.payers import Town
 
 PAUSE_S = 0.25
 """The pause between one bank's batches of ten payments. At this rate, each node writes about half a
 gigabyte per hour.
 """
-ROOM_MB = 4_096
+DISK_MB = 4_096
 """The size of a simulated disk when it is not full."""
 HALT_SECONDS_MAX = 120.0
 """How long a node may take to halt after its disk fills up. It writes on every block."""
@@ -54,7 +54,7 @@ class SmallDisk:
             used_kb = (found.f_blocks - found.f_bfree) * found.f_frsize // 1024
             if self.resize(used_kb):
                 return
-        raise Trouble(f"could not fill {self.mount}: its contents grow too quickly")
+        raise ScriptError(f"could not fill {self.mount}: its contents grow too quickly")
 
 
 @contextmanager
@@ -68,7 +68,7 @@ def small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
             folder = network.folder_of(name)
             mount = folder / "disk"
             mount.mkdir()
-            size = f"size={ROOM_MB}m"
+            size = f"size={DISK_MB}m"
             command = ["mount", "-t", "tmpfs", "-o", size, "tallystick-accidents", str(mount)]
             if subprocess.run(command, capture_output=True, check=False).returncode != 0:
                 mount.rmdir()
@@ -97,7 +97,7 @@ class Campaign:
     """The number of accepted payments that were confirmed as settled."""
 
     async def run(self, minutes: float) -> None:
-        """Inject failures for `minutes`, including at least one of each kind. Raise `Trouble` if
+        """Inject failures for `minutes`, including at least one of each kind. Raise `ScriptError` if
         the network does not recover correctly.
         """
         kinds = ["kill -9", "stop", *(["full disk"] if self.disks else [])]
@@ -117,7 +117,7 @@ class Campaign:
         self.looked_after += await town.settle_up()
         roots = await asyncio.to_thread(self.network.wait_same_state, self.network.members, 120.0)
         if len(set(roots.values())) != 1:
-            raise Trouble(f"the validators have different state roots: {roots}")
+            raise ScriptError(f"the validators have different state roots: {roots}")
 
     async def _accident(self, kind: str) -> None:
         """Take one node down and restart it."""
@@ -133,7 +133,7 @@ class Campaign:
                     self.network.signal, victim, signal.SIGTERM, READY_SECONDS_MAX
                 )
                 if status != 0:
-                    raise Trouble(f"{victim} exited with status {status} after SIGTERM")
+                    raise ScriptError(f"{victim} exited with status {status} after SIGTERM")
             case _:
                 await asyncio.to_thread(self._run_full, victim)
         await asyncio.sleep(self.dice.uniform(0.0, 3.0))
@@ -156,21 +156,23 @@ class Campaign:
         try:
             status = running.process.wait(HALT_SECONDS_MAX)
             if status != 70:
-                raise Trouble(
+                raise ScriptError(
                     f"{victim} exited with unexpected status {status} when its disk was full:\n"
-                    f"{told(running)}"
+                    f"{log_tail(running)}"
                 )
             newest = max((disk.mount / "data" / "diagnosis").glob("halt-*.json"), default=None)
             if newest is None or not json.loads(newest.read_bytes())["sentence"]:
-                raise Trouble(f"{victim} halted without a diagnosis")
+                raise ScriptError(f"{victim} halted without a diagnosis")
         except subprocess.TimeoutExpired:
             running.process.kill()
-            raise Trouble(f"{victim} kept running with a full disk:\n{told(running)}") from None
+            raise ScriptError(
+                f"{victim} kept running with a full disk:\n{log_tail(running)}"
+            ) from None
         finally:
-            disk.resize(ROOM_MB * 1024)
+            disk.resize(DISK_MB * 1024)
 
 
-def told(running: Running) -> str:
+def log_tail(running: ChildProcess) -> str:
     with suppress(OSError):
         return tail(running.log)
     return "(its log cannot be read)"
@@ -207,7 +209,7 @@ def main(arguments: list[str]) -> int:
             done = play(
                 Path(folder), options.minutes, options.seed, options.engine, options.base_port
             )
-        except Trouble as trouble:
+        except ScriptError as trouble:
             print(f"error: {trouble}", file=sys.stderr)
             return 1
     if "full disk" not in done.played:

@@ -80,7 +80,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         endurance.main,
     ),
 }
-FIRST = "settling"
+DEFAULT_BENCH = "settling"
 
 
 def main(words: list[str]) -> int:
@@ -89,7 +89,7 @@ def main(words: list[str]) -> int:
             print(f"{name:12} {what}")
         return 0
     named = bool(words) and words[0] in BENCHES
-    _, run = BENCHES[words[0] if named else FIRST]
+    _, run = BENCHES[words[0] if named else DEFAULT_BENCH]
     return run(words[named:])
 
 

@@ -2,7 +2,7 @@
 `./scripts/demo --list` lists them.
 
 A demo is a function from (stage, options) to an exit status. Each has its own module and an entry
-in `PLAYS`. It creates a network in a separate directory and stops every process that it started,
+in `DEMOS`. It creates a network in a separate directory and stops every process that it started,
 unless `--keep` is given.
 """
 
@@ -12,10 +12,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from demos import fraud, holds, iso, ledger, services, settlement, upgrade
-from demos.display import Stage
-from localnet.network import Trouble
+from demos.display import DemoConsole
+from localnet.network import ScriptError
 
-PLAYS: dict[str, tuple[str, Callable[[Stage, argparse.Namespace], int]]] = {
+DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] = {
     "settlement": (
         "four banks settle a day of payments while the leader crashes",
         settlement.play,
@@ -45,21 +45,21 @@ PLAYS: dict[str, tuple[str, Callable[[Stage, argparse.Namespace], int]]] = {
         services.play,
     ),
 }
-FIRST = "settlement"
+DEFAULT_DEMO = "settlement"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
         description="Run a Tallystick demo on this machine.",
-        epilog="\n".join(f"  {name:12} {what}" for name, (what, _) in PLAYS.items()),
+        epilog="\n".join(f"  {name:12} {what}" for name, (what, _) in DEMOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
         "name",
         nargs="?",
-        default=FIRST,
-        choices=list(PLAYS),
-        help=f"the demo to run (default: {FIRST})",
+        default=DEFAULT_DEMO,
+        choices=list(DEMOS),
+        help=f"the demo to run (default: {DEFAULT_DEMO})",
     )
     parser.add_argument("--list", action="store_true", help="list the demos and exit")
     parser.add_argument(
@@ -81,14 +81,14 @@ def main() -> int:
         help="directory for the network's files; recreated on each run (default: ./tallystick-demo)",
     )
     options = parser.parse_args()
-    stage = Stage()
+    stage = DemoConsole()
     if options.list:
-        for name, (what, _) in PLAYS.items():
+        for name, (what, _) in DEMOS.items():
             stage.console.print(f"{name:12} {what}")
         return 0
     try:
-        return PLAYS[options.name][1](stage, options)
-    except Trouble as trouble:
+        return DEMOS[options.name][1](stage, options)
+    except ScriptError as trouble:
         stage.bad(str(trouble))
         return 1
     except KeyboardInterrupt:

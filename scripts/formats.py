@@ -22,10 +22,10 @@ from tallystick.network.proofs.equivocation import (
     Evidence,
     Kind,
     Said,
-    about_block,
-    about_view,
+    block_statement,
     signed_bytes,
     sorted_pair,
+    view_change_statement,
 )
 from tallystick.network.proofs.equivocation_file import EvidenceFile, evidence_to_bytes
 from tallystick.network.proofs.json_format import receipt_to_bytes
@@ -85,7 +85,7 @@ from vectors.examples import (
 )
 from vectors.messages import message_vectors
 from vectors.non_inclusion import absence_vectors
-from vectors.receipts import Maker
+from vectors.receipts import ReceiptBuilder
 from vectors.receipts_v2 import A_DAY_LATER, ALLOWED, OVER, SEED, receipt2
 from vectors.requests import request_vectors
 from vectors.statements import statement_vectors
@@ -227,9 +227,9 @@ def evidence_vectors(network: Network, link: Link, parent: Link) -> dict[str, An
     for view 1 both with and without a certificate.
     """
     unsigned, other = bytes(64), Link(sha256(b"other").digest())
-    blocks = [about_block(each, parent, unsigned) for each in (link, other)]
-    shown = about_view(Phase.COMMIT, VIEW, HEIGHT, link, unsigned)
-    nothing = about_view(0, 0, 0, bytes(32), unsigned)
+    blocks = [block_statement(each, parent, unsigned) for each in (link, other)]
+    shown = view_change_statement(Phase.COMMIT, VIEW, HEIGHT, link, unsigned)
+    nothing = view_change_statement(0, 0, 0, bytes(32), unsigned)
     commits = evidence_pair(network, 0, 0, (Kind.COMMIT, VIEW, HEIGHT), *blocks)
     leaving = Kind.VIEW_CHANGE, View(1), Height(0)
     return {
@@ -331,7 +331,7 @@ def epoch_vectors(
     executed = Result(parent_result.state_root, Tree([leaf_hash(OUTCOME.encode(outcome))]).root)
     signed = commit_certificate(network, first, link_of(first, executed), (0, 2, 101))
     proof = BlockProof(first, executed, signed, None, (step,))
-    voted = [about_block(each, link, bytes(64)) for each in (signed.link, above)]
+    voted = [block_statement(each, link, bytes(64)) for each in (signed.link, above)]
     evidence = evidence_pair(network, 1, 101, (Kind.PREPARE, VIEW, Height(4)), *voted)
     return {
         "members_of_epoch_1": EPOCH_MEMBERS.encode(members),
@@ -341,9 +341,9 @@ def epoch_vectors(
     }
 
 
-def second_vectors(network: Network) -> dict[str, Any]:
+def receipt_v2_vectors(network: Network) -> dict[str, Any]:
     """Return the vectors for version 2 receipts."""
-    make = Maker(network)
+    make = ReceiptBuilder(network)
     receipt = receipt2(make, make.transfer(), ALLOWED)
     waited = receipt2(make, example_payment(network), OVER, A_DAY_LATER, cause=Cause.RELEASED)
     leaf, shown = OUTCOME.encode(receipt.outcome), present(receipt.findings, "made with findings")
@@ -424,7 +424,7 @@ def vectors() -> dict[str, Any]:
         "checkpoint": checkpoint_vectors(network),
         "frames": {"parts": frames, "message": pack_many(frames)},
         "segment": segment_vectors(),
-        "second": second_vectors(network),
+        "second": receipt_v2_vectors(network),
         "request": request_vectors(network),
         "message": message_vectors(network),
     }

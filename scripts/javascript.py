@@ -16,7 +16,7 @@ import verifier
 from verifier import BUILT, ROOT, SOURCE, CannotBuild, bundle, install, list_components
 
 PACKAGE: Final = ROOT / "build" / "javascript"
-FACES: Final = {
+BUNDLES: Final = {
     "node.mjs": ("node.js", "--platform=node"),
     "browser.mjs": ("browser.js", "--platform=browser"),
 }
@@ -28,7 +28,7 @@ def build() -> Path:
     """
     if (why := verifier.missing()) is not None:
         raise verifier.NotInstalled(why)
-    with verifier.alone():
+    with verifier.build_lock():
         want, stamp = _digest(), BUILT / "javascript.stamp"
         if not (PACKAGE.is_dir() and stamp.is_file() and stamp.read_text() == want):
             _make()
@@ -40,7 +40,7 @@ def _make() -> None:
     install()
     shutil.rmtree(PACKAGE, ignore_errors=True)
     PACKAGE.mkdir(parents=True)
-    for name, (source, platform) in FACES.items():
+    for name, (source, platform) in BUNDLES.items():
         bundle(source, PACKAGE / name, platform, "--format=esm")
     for each in ("README.md", "index.d.ts"):
         shutil.copy(SOURCE / "package" / each, PACKAGE)

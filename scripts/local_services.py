@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 from servers import (
     haproxy,
     kafka,
@@ -27,9 +27,9 @@ from servers import (
     prometheus,
     redis_server,
 )
-from servers.server_folder import Kept, kept_folder
+from servers.server_folder import ServerDirectory, servers_root
 
-Start: TypeAlias = Callable[[Kept, int, Path | None], list[str]]
+Start: TypeAlias = Callable[[ServerDirectory, int, Path | None], list[str]]
 """A function `start(kept, port, network)` that starts a server and returns usage instructions. Port
 0 selects the previous or default port, and `network` is the network's directory, if one was given.
 """
@@ -104,13 +104,13 @@ def _start_of(name: str, options: argparse.Namespace) -> Start:
 
 def network_in(named: Path | None) -> Path | None:
     """Resolve `--network`, which names a directory or its network.json, to the directory. Raise
-    `Trouble` if it contains no network.
+    `ScriptError` if it contains no network.
     """
     if named is None:
         return None
     folder = named.parent if named.name == "network.json" else named
     if not (folder / "network.json").is_file():
-        raise Trouble(
+        raise ScriptError(
             f"--network {named}: network.json not found; create a network with `tallystick "
             "network init`"
         )
@@ -125,7 +125,7 @@ def make_open(folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise Trouble(f"--folder {folder}: {error.strerror}") from None
+        raise ScriptError(f"--folder {folder}: {error.strerror}") from None
     finally:
         os.umask(before)
 
@@ -140,19 +140,19 @@ def closed_above(folder: Path) -> Path | None:
     return None
 
 
-def kept_of(folder: Path) -> Kept:
-    """Return the server directory for `folder`. Raise `Trouble` if it belongs to another user,
+def kept_of(folder: Path) -> ServerDirectory:
+    """Return the server directory for `folder`. Raise `ScriptError` if it belongs to another user,
     whose processes could not be listed or stopped.
     """
     with contextlib.suppress(FileNotFoundError):
         try:
             list(folder.iterdir())
         except PermissionError:
-            raise Trouble(
+            raise ScriptError(
                 f"permission denied for {folder}; run this command with sudo, or choose "
                 "another --folder"
             ) from None
-    return Kept(folder)
+    return ServerDirectory(folder)
 
 
 def _list(folder: Path) -> None:
@@ -160,7 +160,7 @@ def _list(folder: Path) -> None:
     for name, (what, _) in SERVERS.items():
         try:
             state = "running" if kept_of(folder / name).running() else "stopped"
-        except Trouble:
+        except ScriptError:
             state = "another user's"
         print(f"{name:10} {state:14} {what}")
 
@@ -168,7 +168,7 @@ def _list(folder: Path) -> None:
 def main() -> int:
     parser = _parser()
     options = parser.parse_args()
-    folder = kept_folder(options.folder)
+    folder = servers_root(options.folder)
     stop = options.words[:1] == ["stop"]
     names = options.words[1:] if stop else options.words
     if unknown := [name for name in names if name not in SERVERS]:
@@ -182,7 +182,7 @@ def main() -> int:
         if names and not stop:
             make_open(folder)
             if os.getuid() == 0 and (closed := closed_above(folder)):
-                raise Trouble(
+                raise ScriptError(
                     f"the servers run as separate users that cannot enter {closed}; choose "
                     f"another --folder, or run chmod o+x {closed}"
                 )
@@ -195,7 +195,7 @@ def main() -> int:
                 patroni.stop(kept)
                 kept.remove()
             print("\n".join(_start_of(name, options)(kept, options.port, network)))
-    except Trouble as trouble:
+    except ScriptError as trouble:
         print(f"services: {trouble}", file=sys.stderr)
         return 1
     return 0

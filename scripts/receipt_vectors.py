@@ -22,7 +22,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json, genesis_to_json
 from vectors.examples import Network
 from vectors.forgeries import forgeries
-from vectors.receipts import Example, Maker, geneses, genuine
+from vectors.receipts import Example, ReceiptBuilder, geneses, genuine
 from vectors.receipts_v2 import forgeries2, genuine2
 
 ROOT: Final = Path(__file__).resolve().parent.parent
@@ -168,7 +168,7 @@ def flips(good: bytes, verifier: Verifier) -> list[list[Any]]:
 
 
 def examples() -> list[Example]:
-    make = Maker(Network())
+    make = ReceiptBuilder(Network())
     return [*genuine(make), *forgeries(make), *genuine2(make), *forgeries2(make)]
 
 

@@ -89,7 +89,7 @@ def _without(*paths: str) -> list[str]:
 
 _IN_ORDER = ("-n", WORKERS, "--dist", "load", "--maxschedchunk", "1")
 _BY_MODULE = ("-n", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
-BEHIND = Stage("computing", (*COMPUTING, *_IN_ORDER, f"--timeout={COMPUTING_SECONDS_MAX}"))
+BACKGROUND = Stage("computing", (*COMPUTING, *_IN_ORDER, f"--timeout={COMPUTING_SECONDS_MAX}"))
 PARALLEL = Stage(
     "parallel",
     (
@@ -168,7 +168,7 @@ def main() -> int:
     if options.services or options.all or options.long:
         os.environ["TALLYSTICK_SERVICES"] = "yes"
     if options.services:
-        return 0 if in_front(WITH_SERVICES, [LIFECYCLE, *rest]) else 1
+        return 0 if run_in_foreground(WITH_SERVICES, [LIFECYCLE, *rest]) else 1
     started = time.monotonic()
     failed = [name for name, passed in everything(options, rest).items() if not passed]
     took = f"{(time.monotonic() - started) / 60:.1f} minutes"
@@ -181,7 +181,7 @@ def everything(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
     passed.
     """
     passed: dict[str, bool] = {}
-    command = ["nice", "-n", "10", *BEHIND.command([*chosen(BEHIND, options), *rest])]
+    command = ["nice", "-n", "10", *BACKGROUND.command([*chosen(BACKGROUND, options), *rest])]
     with (
         ThreadPoolExecutor(len(CHECKS)) as together,
         tempfile.TemporaryFile("w+", errors="replace") as output,
@@ -190,9 +190,9 @@ def everything(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
         try:
             checks = {name: together.submit(check, name, words) for name, words in CHECKS}
             for stage in stages(options):
-                passed[stage.name] = in_front(stage, [*chosen(stage, options), *rest])
-            print(f"pytest, {BEHIND.name}", flush=True)
-            passed[BEHIND.name] = behind.wait() == 0
+                passed[stage.name] = run_in_foreground(stage, [*chosen(stage, options), *rest])
+            print(f"pytest, {BACKGROUND.name}", flush=True)
+            passed[BACKGROUND.name] = behind.wait() == 0
         finally:
             behind.send_signal(signal.SIGINT)
         output.seek(0)
@@ -213,7 +213,7 @@ def check(name: str, command: tuple[str, ...]) -> bool:
     return run.returncode == 0
 
 
-def in_front(stage: Stage, more: list[str]) -> bool:
+def run_in_foreground(stage: Stage, more: list[str]) -> bool:
     """Run a stage in the foreground with live output, and return whether it passed."""
     print(f"pytest, {stage.name}", flush=True)
     return subprocess.run(stage.command(more), check=False).returncode == 0

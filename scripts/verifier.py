@@ -64,7 +64,7 @@ def build() -> tuple[Path, Path]:
     """
     if (why := missing()) is not None:
         raise NotInstalled(why)
-    with alone():
+    with build_lock():
         want, stamp = digest_of_sources(), BUILT / "stamp"
         if not (stamp.is_file() and stamp.read_text() == want):
             install()
@@ -78,7 +78,7 @@ def build() -> tuple[Path, Path]:
 
 
 @contextmanager
-def alone() -> Iterator[None]:
+def build_lock() -> Iterator[None]:
     """Hold the build lock, so that parallel test workers do not build at the same time."""
     BUILT.mkdir(parents=True, exist_ok=True)
     with (BUILT / "lock").open("w") as lock:

@@ -1,7 +1,7 @@
 """Reads the TOML settings files of all servers."""
 
 
-def toml_fault(error: ValueError) -> str:
+def describe_toml_error(error: ValueError) -> str:
     """Return the message of a TOML parse error, with clearer wording for a duplicate setting."""
     said = str(error)
     if said.startswith("Cannot overwrite a value"):

@@ -70,7 +70,6 @@ def _mount_node() -> None:
             edge_app,
             fraud_app,
             install_hub,
-            know_card,
             ledger_app,
             list_evidence,
             make_card,
@@ -85,6 +84,7 @@ def _mount_node() -> None:
             run_iso,
             send_messages,
             show_checkpoint,
+            trust_card,
             web3_app,
             why_stalled,
             write_alarms,
@@ -115,8 +115,8 @@ def _mount_node() -> None:
     evidence.app.command("list")(list_evidence)
     iso.app.command("run")(run_iso)
     iso.app.command("card")(make_card)
-    iso.app.command("trust")(know_card)
-    iso.app.command("know", hidden=True)(know_card)
+    iso.app.command("trust")(trust_card)
+    iso.app.command("know", hidden=True)(trust_card)
     iso.app.command("prove")(prove_message)
     iso.app.command("send")(send_messages)
     iso.app.command("install")(install_hub)

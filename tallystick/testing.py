@@ -28,12 +28,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from tallystick.cli.bootstrap import tokens
-from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, Plan, found
+from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.composition import Composed, compose_node, compose_observer
+from tallystick.node.composition import AssembledNode, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.server.auth.tokens import Scope
 from tallystick.wallet.argument_checks import account_from
@@ -74,12 +74,12 @@ class RunningNetwork:
         """Found the network in `folder`, which must be empty or absent."""
         self.folder = folder
         base_port = free_base_port(2 * members + 3)
-        self.plan = Plan(
+        self.plan = NetworkPlan(
             folder, members=members, base_port=base_port, engine=engine, parameters=parameters
         )
         found(self.plan, time.time_ns() // 1_000_000)
         self.file = NetworkFile.load(folder)
-        self._nodes: dict[str, Composed] = {}
+        self._nodes: dict[str, AssembledNode] = {}
         self._books: RunningBooks | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
@@ -188,7 +188,7 @@ class RunningNetwork:
         entry = next(each for each in self.file.genesis.participants if each.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
-    def node(self, name: str) -> Composed:
+    def node(self, name: str) -> AssembledNode:
         """The parts of a node that runs, to look at."""
         return self._nodes[name]
 
@@ -246,8 +246,10 @@ class RunningNetwork:
         self._thread.join(START_S_MAX)
         self._loop.close()
 
-    def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
-        async def begin() -> Composed:
+    def _start(
+        self, name: str, compose: Callable[[NodeConfig], AssembledNode], config: Path
+    ) -> None:
+        async def begin() -> AssembledNode:
             composed = compose(load_config(config))
             for part in composed.parts:
                 await part.start()

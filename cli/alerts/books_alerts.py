@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity, grown
+from tallystick.cli.alerts.alert_rule import Alarm, Severity, counter_increase
 
 BOOKS_ALARMS: Final = (
     Alarm(
@@ -60,7 +60,7 @@ BOOKS_ALARMS: Final = (
     Alarm(
         "CacheSilent",
         Severity.TICKET,
-        grown("tallystick_books_cache_errors_total"),
+        counter_increase("tallystick_books_cache_errors_total"),
         600,
         "{{ $labels.node }} cannot use its Redis cache",
         "{{ $value | humanize }} Redis requests failed in the last ten minutes. The books "
@@ -69,7 +69,7 @@ BOOKS_ALARMS: Final = (
     Alarm(
         "CacheForged",
         Severity.PAGE,
-        grown("tallystick_books_cache_refused_total"),
+        counter_increase("tallystick_books_cache_refused_total"),
         0,
         "Unauthorized writes to the Redis cache of {{ $labels.node }}",
         "{{ $value | humanize }} entries read in the last ten minutes were not written by "

@@ -19,8 +19,8 @@ from cryptography import x509
 from tallystick.cli.alerts.alert_rule import MANUAL
 from tallystick.cli.alerts.prometheus_config import (
     ALARMS,
+    MonitoredNetwork,
     Target,
-    Watched,
     alertmanager_file,
     prometheus_file,
     rules_file,
@@ -28,7 +28,7 @@ from tallystick.cli.alerts.prometheus_config import (
 from tallystick.common.atomic_files import write_output
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.process.credential_expiry import token_end
+from tallystick.server.process.credential_expiry import token_expiry
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 
@@ -40,7 +40,7 @@ _URL: Final = re.compile(r"https?://[!-~]+")
 
 
 @dataclass(frozen=True, slots=True)
-class Wishes:
+class MonitoringOptions:
     """Monitoring options that are not part of network.json."""
 
     token: Path | None = None
@@ -68,7 +68,7 @@ class Wishes:
     """HOST:PORT of each `tallystick fraud run`."""
 
 
-def token_beside(network: Path) -> Path | None:
+def find_metrics_token(network: Path) -> Path | None:
     """Return the path of the token that `network init` created for Prometheus, or None. Falls back
     to the regulator's token, the only one that earlier releases created.
     """
@@ -76,7 +76,9 @@ def token_beside(network: Path) -> Path | None:
     return next((path for path in tokens if path.is_file()), None)
 
 
-def write_alarms(network: Path, folder: Path, wishes: Wishes = Wishes()) -> tuple[Target, ...]:
+def write_alarms(
+    network: Path, folder: Path, wishes: MonitoringOptions = MonitoringOptions()
+) -> tuple[Target, ...]:
     """Write the monitoring configuration folder and return the scrape targets. An existing
     alertmanager.yml is not overwritten. Raises `OperationalError` or `OSError` on failure.
     """
@@ -91,9 +93,9 @@ def write_alarms(network: Path, folder: Path, wishes: Wishes = Wishes()) -> tupl
     token = None if wishes.token is None else wishes.token.read_bytes()
     targets = tuple(_target(kind, each, certificates[each.name]) for kind, each in found)
     plain = (*_plain("relay", wishes.relays), *_plain("fraud", wishes.frauds))
-    doors = _beside_books("web3", wishes.doors, targets)
-    hubs = _beside_books("hub", wishes.hubs, targets)
-    watched = Watched(
+    doors = _targets_with_books_certificate("web3", wishes.doors, targets)
+    hubs = _targets_with_books_certificate("hub", wishes.hubs, targets)
+    watched = MonitoredNetwork(
         described.name,
         (*targets, *plain, *doors, *hubs),
         "" if token is None else TOKEN,
@@ -122,7 +124,7 @@ def _plain(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
         yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
 
 
-def _beside_books(
+def _targets_with_books_certificate(
     kind: str, addresses: Iterable[str], targets: Iterable[Target]
 ) -> Iterator[Target]:
     """Yield a scrape target for each server that presents the books service's certificate."""
@@ -137,7 +139,7 @@ def _beside_books(
         yield Target(kind, name, address, books.certificate, books.server_name)
 
 
-def _check_addresses(wishes: Wishes) -> None:
+def _check_addresses(wishes: MonitoringOptions) -> None:
     others = (*wishes.relays, *wishes.frauds, *wishes.doors, *wishes.hubs)
     for address in (wishes.alertmanager, *others):
         if not _ADDRESS.fullmatch(address):
@@ -151,7 +153,7 @@ def _token_end(path: Path | None, token: bytes | None) -> int:
     if token is None:
         return 0
     try:
-        return token_end(token)
+        return token_expiry(token)
     except ValueError:
         raise OperationalError(
             f"{path} does not contain a valid token: create one with `tallystick network token`"

@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import Final
 
 from tallystick.cli.alerts.alert_rule import Alarm, Severity
-from tallystick.server.process.credential_expiry import DAY_S, TOLD_DAYS
+from tallystick.server.process.credential_expiry import DAY_S, WARNING_DAYS
 
 _ENDS: Final = "min by (network, kind, name) (tallystick_expires_seconds)"
 _SUMMARY: Final = "The {{ $labels.kind }} of {{ $labels.name }} expires within %d days"
@@ -30,7 +30,7 @@ def _expires(days: int, next_days: int) -> Alarm:
 
 
 EXPIRY_ALARMS: Final = (
-    *(_expires(*days) for days in pairwise(TOLD_DAYS)),
+    *(_expires(*days) for days in pairwise(WARNING_DAYS)),
     Alarm(
         "Expired",
         Severity.PAGE,

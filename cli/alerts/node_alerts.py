@@ -6,7 +6,7 @@ separate alerts, which Alertmanager inhibits (`prometheus_config`).
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity, grown
+from tallystick.cli.alerts.alert_rule import Alarm, Severity, counter_increase
 
 NODE_ALARMS: Final = (
     Alarm(
@@ -166,7 +166,7 @@ NODE_ALARMS: Final = (
     Alarm(
         "PeerTalksGarbage",
         Severity.TICKET,
-        grown("tallystick_peer_garbage_total"),
+        counter_increase("tallystick_peer_garbage_total"),
         0,
         "{{ $labels.node }} is receiving malformed messages from validator {{ $labels.peer }}",
         "{{ $value | humanize }} frames could not be parsed in the last ten minutes.",
@@ -191,7 +191,7 @@ NODE_ALARMS: Final = (
     Alarm(
         "AnswersFail",
         Severity.TICKET,
-        grown('tallystick_http_requests_total{status="500"}', by="network, node, route"),
+        counter_increase('tallystick_http_requests_total{status="500"}', by="network, node, route"),
         0,
         "{{ $labels.node }} is returning server errors for {{ $labels.route }}",
         "{{ $value | humanize }} responses in the last ten minutes had status 500, which "
@@ -200,7 +200,7 @@ NODE_ALARMS: Final = (
     Alarm(
         "LogLinesLost",
         Severity.TICKET,
-        grown("tallystick_log_lines_dropped_total"),
+        counter_increase("tallystick_log_lines_dropped_total"),
         0,
         "The log of {{ $labels.node }} has gaps",
         "{{ $value | humanize }} lines were dropped in the last ten minutes. The node itself "

@@ -30,11 +30,11 @@ ALARMS: Final = (
 
 SCRAPE_S: Final = 15
 """Scrape interval."""
-TOGETHER_S: Final = 10
+GROUP_WAIT_S: Final = 10
 """How long Alertmanager waits for related alerts before sending the first notification."""
-MORE_S: Final = 300
+GROUP_INTERVAL_S: Final = 300
 """How long Alertmanager waits before notifying about new alerts in the same group."""
-AGAIN_S: Final = 14_400
+REPEAT_INTERVAL_S: Final = 14_400
 """Interval at which Alertmanager repeats a notification for an unresolved alert."""
 
 _RULES: Final = (
@@ -47,7 +47,7 @@ _RECEIVERS: Final = (
     "for the receiver types.\n"
 )
 
-CAUSES: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
+INHIBIT_RULES: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ("NodeDown", ".+", ("network", "node")),
     ("NodeDown", "MemberUnreachable|LeadersFail", ("network",)),
     ("ObserverDown", ".+", ("network", "node")),
@@ -87,7 +87,7 @@ class Target:
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class MonitoredNetwork:
     """The monitoring setup of a network: its scrape targets, access token and Alertmanager
     address.
     """
@@ -104,7 +104,10 @@ class Watched:
 
 
 def rules_file(
-    watched: Watched, alarms: Iterable[Alarm] = ALARMS, manual: str = MANUAL, haste: int = 1
+    watched: MonitoredNetwork,
+    alarms: Iterable[Alarm] = ALARMS,
+    manual: str = MANUAL,
+    haste: int = 1,
 ) -> str:
     """Return the contents of rules.yml. `haste` divides each alert's `for` duration, for
     testing.
@@ -115,7 +118,7 @@ def rules_file(
     return _RULES + to_yaml({"groups": [{"name": "tallystick", "rules": rules}]})
 
 
-def _own_token(watched: Watched) -> Value:
+def _own_token(watched: MonitoredNetwork) -> Value:
     """Return a recording rule for the expiry of Prometheus's own token, which no server can report.
     After it expires, all servers appear to be down.
     """
@@ -140,7 +143,7 @@ def _rule(alarm: Alarm, manual: str, haste: int) -> Value:
     }
 
 
-def prometheus_file(watched: Watched, haste: int = 1) -> str:
+def prometheus_file(watched: MonitoredNetwork, haste: int = 1) -> str:
     """Return the contents of prometheus.yml. `haste` divides the scrape and evaluation
     intervals.
     """
@@ -157,7 +160,7 @@ def prometheus_file(watched: Watched, haste: int = 1) -> str:
     )
 
 
-def _job(watched: Watched, target: Target) -> Mapping[str, Value]:
+def _job(watched: MonitoredNetwork, target: Target) -> Mapping[str, Value]:
     """Return the scrape job for one server. Each server needs its own job, because a job has a
     single CA file.
     """
@@ -197,9 +200,9 @@ def alertmanager_file(webhook: str = "", haste: int = 1) -> str:
         {"webhook_configs": [{"url": webhook, "send_resolved": True}]} if webhook else {}
     )
     times = {
-        "group_wait": _duration(TOGETHER_S, haste),
-        "group_interval": _duration(MORE_S, haste),
-        "repeat_interval": _duration(AGAIN_S, haste),
+        "group_wait": _duration(GROUP_WAIT_S, haste),
+        "group_interval": _duration(GROUP_INTERVAL_S, haste),
+        "repeat_interval": _duration(REPEAT_INTERVAL_S, haste),
     }
     return _RECEIVERS + to_yaml(
         {
@@ -222,7 +225,7 @@ def alertmanager_file(webhook: str = "", haste: int = 1) -> str:
                     "target_matchers": [f'alertname=~"{held_back}"', f'alertname!~"{cause}"'],
                     "equal": list(alike),
                 }
-                for cause, held_back, alike in CAUSES
+                for cause, held_back, alike in INHIBIT_RULES
             ],
         }
     )

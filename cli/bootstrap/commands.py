@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -35,7 +35,7 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
 
 
-def _sound_name(name: str) -> str:
+def _valid_name(name: str) -> str:
     """Return `name` if it is a valid network name, otherwise raise `typer.BadParameter`."""
     if not (1 <= len(name) <= NAME_LENGTH_MAX and is_name(name)):
         raise typer.BadParameter(
@@ -88,7 +88,7 @@ def init(
         ),
     ] = 86_400,
     name: Annotated[
-        str, typer.Option(help="Display name of the network.", callback=_sound_name)
+        str, typer.Option(help="Display name of the network.", callback=_valid_name)
     ] = "tallystick",
     force: Annotated[
         bool,
@@ -103,7 +103,7 @@ def init(
     """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
     wallets and tokens.
     """
-    from tallystick.cli.bootstrap.network_init import Plan, found
+    from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 
     if base_port + 2 * members + 1 > 65_535:
         fail(
@@ -116,8 +116,8 @@ def init(
     try:
         _prepare_folder(folder, force, as_json)
     except OSError as error:
-        fail(as_json, f"cannot create the network: {words_of(error)}")
-    plan = Plan(
+        fail(as_json, f"cannot create the network: {error_text(error)}")
+    plan = NetworkPlan(
         folder,
         members,
         participants or members,
@@ -132,7 +132,7 @@ def init(
         _remove_made(folder)  # so that a retry finds the directory empty
         if isinstance(error, KeyboardInterrupt):
             raise
-        fail(as_json, f"cannot create the network: {words_of(error)}")
+        fail(as_json, f"cannot create the network: {error_text(error)}")
     names = [member.name for member in founded.members]
     failing, lying = _tolerated(founded.genesis)
     document: dict[str, object] = {
@@ -147,7 +147,7 @@ def init(
         "books": f"https://{plan.host}:{plan.books_port}",
         "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(members)],
     }
-    say(
+    print_result(
         as_json,
         document,
         f"Created network {name!r} (chain {founded.chain}) in {folder}:",
@@ -202,9 +202,9 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
 
 def _remove_made(folder: Path) -> None:
     """Delete the files that `init` created in `folder`, ignoring errors."""
-    from tallystick.cli.bootstrap.network_init import MADE
+    from tallystick.cli.bootstrap.network_init import CREATED_PATHS
 
-    for each in MADE:
+    for each in CREATED_PATHS:
         path = folder / each
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path, ignore_errors=True)
@@ -272,7 +272,7 @@ def token(
     document = {"token": made, "subject": subject, "expires_s": expires_s, "participant": bank}
     if accounts:
         document["accounts"] = accounts
-    say(as_json, document, made)
+    print_result(as_json, document, made)
 
 
 def _genesis_in(folder: Path, as_json: bool) -> Genesis:

@@ -70,12 +70,20 @@ accounts have tier 3.
 
 USUAL_PARAMETERS: Final = Parameters()
 TOKEN_DAYS: Final = 365
-MADE: Final = ("genesis.json", "network.json", "nodes", "observers", "wallets", "tokens", "books")
+CREATED_PATHS: Final = (
+    "genesis.json",
+    "network.json",
+    "nodes",
+    "observers",
+    "wallets",
+    "tokens",
+    "books",
+)
 """The files and directories that `found` creates."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class NetworkPlan:
     """The parameters of a network to create."""
 
     folder: Path
@@ -121,7 +129,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Founded:
+class CreatedNetwork:
     """A newly created network."""
 
     genesis: Genesis
@@ -136,7 +144,7 @@ def bank_name(index: int) -> str:
     return "bank-" + (ascii_lowercase[high - 1] if high else "") + ascii_lowercase[low]
 
 
-def found(plan: Plan, now_ms: int) -> Founded:
+def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     """Create the network in `plan.folder`, which must be empty or absent. `now_ms` becomes
     `created_ms` in the genesis document.
     """
@@ -153,7 +161,7 @@ def found(plan: Plan, now_ms: int) -> Founded:
     genesis = _genesis(plan, members, tuple(_make_wallets(plan)), now_ms)
     faults = validate_genesis(genesis)
     invariant(not faults, "the generated genesis document is invalid", faults=faults)
-    founded = Founded(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
+    founded = CreatedNetwork(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
     (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
     books = found_books(
         BooksPlan(
@@ -174,7 +182,7 @@ def found(plan: Plan, now_ms: int) -> Founded:
     return founded
 
 
-def _make_member(plan: Plan, index: int) -> Member:
+def _make_member(plan: NetworkPlan, index: int) -> Member:
     name = bank_name(index)
     node = plan.folder / "nodes" / name
     keys = make_member_keys(node, name)
@@ -182,7 +190,7 @@ def _make_member(plan: Plan, index: int) -> Member:
     return Member(NodeId(index), name, ParticipantId(2 + index % plan.banks), keys)
 
 
-def _make_wallets(plan: Plan) -> Iterator[ParticipantEntry]:
+def _make_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
     """Create a root key for each participant and yield its genesis entry. Each keystore's random
     password is stored in a file next to it.
     """
@@ -203,7 +211,7 @@ def _make_wallets(plan: Plan) -> Iterator[ParticipantEntry]:
 
 
 def _genesis(
-    plan: Plan,
+    plan: NetworkPlan,
     members: tuple[Member, ...],
     participants: tuple[ParticipantEntry, ...],
     now_ms: int,
@@ -236,7 +244,7 @@ def _genesis(
     )
 
 
-def _network_file(plan: Plan, founded: Founded, books: Mapping[str, object]) -> str:
+def _network_file(plan: NetworkPlan, founded: CreatedNetwork, books: Mapping[str, object]) -> str:
     """Return the network.json that wallets read, with the nodes' addresses and keys and the
     participants' root accounts.
     """
@@ -311,7 +319,7 @@ certificate = "{certificate}"
 """
 
 
-def _member_toml(plan: Plan, founded: Founded, index: int) -> str:
+def _member_toml(plan: NetworkPlan, founded: CreatedNetwork, index: int) -> str:
     mine = founded.members[index]
     text = _COMMON.format(
         role="member", id=mine.id, name=mine.name, host=plan.host, api_port=plan.api_port(index)
@@ -330,7 +338,7 @@ def _member_toml(plan: Plan, founded: Founded, index: int) -> str:
     )
 
 
-def _observer_toml(plan: Plan, founded: Founded) -> str:
+def _observer_toml(plan: NetworkPlan, founded: CreatedNetwork) -> str:
     text = _COMMON.format(
         role="observer",
         id=OBSERVER,
@@ -341,7 +349,9 @@ def _observer_toml(plan: Plan, founded: Founded) -> str:
     return text + _STORAGE + "".join(_peer_tomls(plan, founded, without=None))
 
 
-def _peer_tomls(plan: Plan, founded: Founded, without: NodeId | None) -> Iterator[str]:
+def _peer_tomls(
+    plan: NetworkPlan, founded: CreatedNetwork, without: NodeId | None
+) -> Iterator[str]:
     for index, member in enumerate(founded.members):
         if member.id == without:
             continue
@@ -356,7 +366,7 @@ def _peer_tomls(plan: Plan, founded: Founded, without: NodeId | None) -> Iterato
         )
 
 
-def _make_tokens(plan: Plan, founded: Founded, now_ms: int) -> None:
+def _make_tokens(plan: NetworkPlan, founded: CreatedNetwork, now_ms: int) -> None:
     """Write one token for each participant (`BANK_SCOPES`), and one each for the regulator, the
     books service, Prometheus and the operator."""
     folder = plan.folder / "tokens"

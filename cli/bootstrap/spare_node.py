@@ -40,7 +40,7 @@ _VALUE: Final = r"""("[^"\n]*"|'[^'\n]*'|\w+)"""
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedSpare:
     """A prepared replacement node, with the details needed to activate it and to configure its
     peers.
     """
@@ -71,7 +71,7 @@ def _approved(old: NodeConfig, spare: int) -> None:
             )
 
 
-def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api_port: int) -> Prepared:  # fmt: skip
+def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api_port: int) -> PreparedSpare:  # fmt: skip
     """Create the replacement node in `folder`, an empty or absent sibling of the old node's
     directory. A port of 0 reuses the old node's port.
     """
@@ -99,12 +99,12 @@ def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api
                 (folder / place).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 make_key_file(folder / place)
     (folder / "node.toml").write_text(text, "utf-8")
-    _take_along(old, folder)
+    _copy_public_files(old, folder)
     peer = (
         f'[[peers]]\nid = {spare}\nname = "{old.name}"\ntls_key_hash = "{keys.tls_key_hash.hex()}"\n'
         f'certificate = "{folder / "keys" / "tls.crt"}"\nhost = "{old.peer_host}"\nport = {peer_port}\n'
     )
-    return Prepared(folder, keys, peer, _missing(folder / "node.toml"))
+    return PreparedSpare(folder, keys, peer, _missing(folder / "node.toml"))
 
 
 def _changed(text: str, settings: Mapping[str, int | str]) -> str:
@@ -126,7 +126,7 @@ def _changed(text: str, settings: Mapping[str, int | str]) -> str:
     return changed
 
 
-def _take_along(old: NodeConfig, folder: Path) -> None:
+def _copy_public_files(old: NodeConfig, folder: Path) -> None:
     """Copy the public files that the configuration refers to inside the old node's directory, such
     as certificates from `node add-peer`.
     """

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from tallystick.cli.doctor.findings import Finding, mend, ok, unseen
+from tallystick.cli.doctor.findings import Finding, error_finding, ok, unchecked_finding
 
 PRECISION_MS: Final = 500
 """Default limit on the clock skew between two validators."""
@@ -42,7 +42,7 @@ def kernel_clock() -> tuple[bool, int]:
     return not said.status & _UNSYNCHRONISED, said.maxerror
 
 
-def look_at_clock(
+def diagnose_clock(
     read: Callable[[], tuple[bool, int]] = kernel_clock, precision_ms: int = PRECISION_MS
 ) -> Finding:
     """Check this machine's clock against `precision_ms`, the maximum clock skew allowed between
@@ -52,11 +52,11 @@ def look_at_clock(
     try:
         in_step, error_us = read()
     except (OSError, AttributeError) as error:
-        return unseen("clock", str(error), "timedatectl")
+        return unchecked_finding("clock", str(error), "timedatectl")
     if not in_step:
-        return mend("clock", "not synchronized with a time server", install)
+        return error_finding("clock", "not synchronized with a time server", install)
     if error_us > precision_ms * 1_000:
-        return mend(
+        return error_finding(
             "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install
         )  # fmt: skip
     return ok("clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms")

@@ -8,7 +8,7 @@ import typer
 
 from tallystick.cli.doctor.findings import Finding, Verdict
 from tallystick.cli.options import Json, settings_of
-from tallystick.cli.output import say
+from tallystick.cli.output import print_result
 
 DATA = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""
@@ -38,27 +38,27 @@ def doctor(
             for each in findings
         ],
     }  # fmt: skip
-    say(as_json, document, *map(_line, findings))
+    print_result(as_json, document, *map(_line, findings))
     raise typer.Exit(EXIT_CODES[worst])
 
 
 def _findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
-    from tallystick.cli.doctor.clock import look_at_clock
-    from tallystick.cli.doctor.disk import look_at_disk
-    from tallystick.cli.doctor.node_files import look_at_node, precision_ms_of
-    from tallystick.cli.doctor.system_resources import look_at_machine
-    from tallystick.cli.doctor.versions import look_at_programs
+    from tallystick.cli.doctor.clock import diagnose_clock
+    from tallystick.cli.doctor.disk import diagnose_disk
+    from tallystick.cli.doctor.node_files import diagnose_node, precision_ms_of
+    from tallystick.cli.doctor.system_resources import diagnose_machine
+    from tallystick.cli.doctor.versions import diagnose_software
 
     settings = None if config is None else settings_of(config, as_json, files=False)
-    yield from look_at_programs()
-    yield from look_at_machine()
+    yield from diagnose_software()
+    yield from diagnose_machine()
     if settings is None:
-        yield look_at_clock()
-        yield from look_at_disk(DATA)
+        yield diagnose_clock()
+        yield from diagnose_disk(DATA)
         return
-    yield look_at_clock(precision_ms=precision_ms_of(settings))
-    yield from look_at_disk(settings.data.resolve())
-    yield from look_at_node(settings)
+    yield diagnose_clock(precision_ms=precision_ms_of(settings))
+    yield from diagnose_disk(settings.data.resolve())
+    yield from diagnose_node(settings)
 
 
 def _line(finding: Finding) -> str:

@@ -12,20 +12,26 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from tallystick.cli.doctor.findings import Finding, look, mend, ok, unseen
+from tallystick.cli.doctor.findings import (
+    Finding,
+    error_finding,
+    ok,
+    unchecked_finding,
+    warning_finding,
+)
 from tallystick.node.storage.key_sources import file_system_of
 from tallystick.services.db.network_filesystems import network_file_system
 
-ROOM_WANTED: Final = 20_000_000_000
+FREE_BYTES_RECOMMENDED: Final = 20_000_000_000
 """Recommended free space in bytes. Each payment takes several hundred bytes until it is pruned."""
-ROOM_MIN: Final = 5_000_000_000
+FREE_BYTES_MIN: Final = 5_000_000_000
 """Minimum free space in bytes, which is also the alert threshold (docs/operations/run-a-node.md)."""
 WRITES: Final = 32
 WRITE_BYTES: Final = 4_096
 SLOW_S: Final = 0.02
 """Sync latency that triggers a warning. A modern disk takes 0.1 to 10 ms."""
 TOO_SLOW_S: Final = 0.2
-LYING_S: Final = 0.000_02
+IMPLAUSIBLE_SYNC_S: Final = 0.000_02
 """Sync latency below which the disk is probably not persisting writes. Only a battery-backed cache
 can do so within 20 µs.
 """
@@ -35,11 +41,11 @@ RISKY_OPTIONS: Final = ("nobarrier", "barrier=0", "data=writeback")
 """Mount options with which a power failure can lose acknowledged writes."""
 
 
-def look_at_disk(folder: Path, measure: Callable[[Path], list[float]] | None = None) -> Iterator[Finding]:  # fmt: skip
+def diagnose_disk(folder: Path, measure: Callable[[Path], list[float]] | None = None) -> Iterator[Finding]:  # fmt: skip
     """Yield the findings for the disk that holds `folder`, which may not exist yet."""
     there = next(each for each in (folder, *folder.parents) if _is_there(each))
     yield _file_system(there)
-    yield _room(there)
+    yield _free_space(there)
     yield _writes(there, measure or synced_writes)
 
 
@@ -72,23 +78,23 @@ def _file_system(folder: Path) -> Finding:
     try:
         mounts = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
     except OSError as error:
-        return unseen("file system", str(error))
+        return unchecked_finding("file system", str(error))
     kind = file_system_of(folder.stat().st_dev, mounts)
     if not kind:
-        return unseen(
+        return unchecked_finding(
             "file system", f"cannot find the mount that contains {folder}", f"findmnt -T {folder}"
         )
     if kind in IN_MEMORY:
-        return mend(
+        return error_finding(
             "file system", f"{folder} is in memory ({kind}): a reboot would delete the ledger"
         )
     if kind in OF_A_CONTAINER:
-        return look("file system", f"{folder} is in the container's writable layer ({kind}) and would be deleted with it: " "mount a volume")  # fmt: skip
+        return warning_finding("file system", f"{folder} is in the container's writable layer ({kind}) and would be deleted with it: " "mount a volume")  # fmt: skip
     if network_file_system(folder):
-        return mend("file system", f"{folder} is on a network file system ({kind}), whose locks and syncs are not " "reliable enough for a ledger")  # fmt: skip
+        return error_finding("file system", f"{folder} is on a network file system ({kind}), whose locks and syncs are not " "reliable enough for a ledger")  # fmt: skip
     risky = [each for each in _options(folder.stat().st_dev, mounts) if each in RISKY_OPTIONS]
     if risky:
-        return mend("file system", f"{kind} is mounted with {', '.join(risky)}: a power failure could lose acknowledged " "writes",
+        return error_finding("file system", f"{kind} is mounted with {', '.join(risky)}: a power failure could lose acknowledged " "writes",
                     "remove the option from /etc/fstab and reboot")  # fmt: skip
     return ok("file system", f"{kind} under {folder}")
 
@@ -104,16 +110,16 @@ def _options(device: int, mounts: str) -> list[str]:
     return found
 
 
-def _room(folder: Path) -> Finding:
+def _free_space(folder: Path) -> Finding:
     facts = os.statvfs(folder)
     free = facts.f_bavail * facts.f_frsize
     said = f"{free / 1e9:.1f} GB free under {folder}"
     if facts.f_files and facts.f_favail < 10_000:
-        return mend("room", f"only {facts.f_favail:,} free inodes under {folder}")
-    if free < ROOM_MIN:
-        return mend("room", f"{said}: a node halts when the disk is full")
-    if free < ROOM_WANTED:
-        return look(
+        return error_finding("room", f"only {facts.f_favail:,} free inodes under {folder}")
+    if free < FREE_BYTES_MIN:
+        return error_finding("room", f"{said}: a node halts when the disk is full")
+    if free < FREE_BYTES_RECOMMENDED:
+        return warning_finding(
             "room", f"{said}: archive old blocks before the disk fills up ([storage] archive)"
         )
     return ok("room", said)
@@ -123,13 +129,15 @@ def _writes(folder: Path, measure: Callable[[Path], list[float]]) -> Finding:
     try:
         took = measure(folder)
     except OSError as error:
-        return unseen("synced writes", f"{folder}: {error.strerror}", "run this as root or as the node's user")  # fmt: skip
+        return unchecked_finding("synced writes", f"{folder}: {error.strerror}", "run this as root or as the node's user")  # fmt: skip
     usual = median(took)
     said = f"median {usual * 1e3:.2f} ms, slowest of {len(took)} writes {max(took) * 1e3:.1f} ms"
-    if usual < LYING_S:
-        return look("synced writes", f"{usual * 1e6:.0f} µs is implausibly fast. Check that acknowledged writes survive a " "power failure")  # fmt: skip
+    if usual < IMPLAUSIBLE_SYNC_S:
+        return warning_finding("synced writes", f"{usual * 1e6:.0f} µs is implausibly fast. Check that acknowledged writes survive a " "power failure")  # fmt: skip
     if usual > TOO_SLOW_S:
-        return mend("synced writes", f"{said}: this disk is too slow for a validator")
+        return error_finding("synced writes", f"{said}: this disk is too slow for a validator")
     if usual > SLOW_S:
-        return look("synced writes", f"{said}: each payment waits for several synced writes")
+        return warning_finding(
+            "synced writes", f"{said}: each payment waits for several synced writes"
+        )
     return ok("synced writes", said)

@@ -30,16 +30,16 @@ def ok(about: str, says: str) -> Finding:
     return Finding(about, Verdict.OK, says)
 
 
-def look(about: str, says: str, do: str = "") -> Finding:
+def warning_finding(about: str, says: str, do: str = "") -> Finding:
     """Return a warning for the operator to review."""
     return Finding(about, Verdict.LOOK, says, do)
 
 
-def mend(about: str, says: str, do: str = "") -> Finding:
+def error_finding(about: str, says: str, do: str = "") -> Finding:
     """Return an error that the operator must fix."""
     return Finding(about, Verdict.MEND, says, do)
 
 
-def unseen(about: str, why: str, do: str = "") -> Finding:
+def unchecked_finding(about: str, why: str, do: str = "") -> Finding:
     """Return a warning for a check that could not be run, which must not count as a pass."""
     return Finding(about, Verdict.LOOK, f"could not be checked: {why}", do)

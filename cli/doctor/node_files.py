@@ -15,10 +15,16 @@ from shlex import quote
 from cryptography import x509
 
 from tallystick.cli.doctor.clock import PRECISION_MS
-from tallystick.cli.doctor.findings import Finding, look, mend, ok, unseen
-from tallystick.cli.doctor.peers import look_at_peers
+from tallystick.cli.doctor.findings import (
+    Finding,
+    error_finding,
+    ok,
+    unchecked_finding,
+    warning_finding,
+)
+from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.cli.doctor.ports import listener
-from tallystick.cli.doctor.service_user import Checked, check_as
+from tallystick.cli.doctor.service_user import NodeCheckResult, check_as
 from tallystick.cli.node_request import ask_node
 from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError
@@ -40,7 +46,7 @@ def precision_ms_of(settings: NodeConfig) -> int:
         return PRECISION_MS
 
 
-def look_at_node(settings: NodeConfig) -> Iterator[Finding]:
+def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
     """Yield the findings for a node's configuration, files and peers."""
     try:
         uid, gid = _owner(settings)
@@ -48,14 +54,14 @@ def look_at_node(settings: NodeConfig) -> Iterator[Finding]:
         if os.geteuid() not in (0, uid):
             raise PermissionError(f"they belong to {_name(uid)}")
     except OSError as error:
-        yield unseen("node's files", error.strerror or str(error), "run this as root or as the node's user")  # fmt: skip
+        yield unchecked_finding("node's files", error.strerror or str(error), "run this as root or as the node's user")  # fmt: skip
         yield _certificate(settings.tls_certificate)
         return
     yield owners
     yield from _checked(settings, check_as(uid, gid, settings.source.resolve()))
     yield _certificate(settings.tls_certificate)
     identity = Identity(settings.tls_key, settings.tls_certificate)
-    yield from look_at_peers(
+    yield from diagnose_peers(
         NodeId(settings.id), identity, peers_of(settings), precision_ms_of(settings)
     )
 
@@ -85,9 +91,9 @@ def _owners(settings: NodeConfig, uid: int) -> Finding:
     group = "observer" if settings.role == "observer" else "node"
     install = f"tallystick {group} install --config {quote(str(settings.source))}"
     if first is not None:
-        return mend("owner", f"the data belongs to {_name(uid)}, but {first} belongs to {_name(_uid(first, uid))}", install)  # fmt: skip
+        return error_finding("owner", f"the data belongs to {_name(uid)}, but {first} belongs to {_name(_uid(first, uid))}", install)  # fmt: skip
     if uid == 0:
-        return look(
+        return warning_finding(
             "owner",
             "keys and data belong to root, but a node does not need root privileges",
             install,
@@ -110,7 +116,7 @@ def _name(uid: int) -> str:
         return f"user {uid}"
 
 
-def _checked(settings: NodeConfig, checked: Checked) -> Iterator[Finding]:
+def _checked(settings: NodeConfig, checked: NodeCheckResult) -> Iterator[Finding]:
     """Convert the result of `node check` into findings, naming the process that occupies a port."""
     wanted = {
         f"cannot listen on {host}:{port}:": port
@@ -124,11 +130,13 @@ def _checked(settings: NodeConfig, checked: Checked) -> Iterator[Finding]:
         holder = "" if start is None else listener(wanted[start])
         if start is not None and holder:
             taken = f"{wanted[start]} is in use by {holder}"
-            yield mend("port", taken, "stop that process, or choose another port in node.toml")
+            yield error_finding(
+                "port", taken, "stop that process, or choose another port in node.toml"
+            )
         else:
-            yield mend("configuration", sentence)
+            yield error_finding("configuration", sentence)
     for sentence in checked.links:
-        yield mend("peer's files", sentence)
+        yield error_finding("peer's files", sentence)
     if not checked.stops and not checked.links:
         rest = "" if checked.is_running else ", and its ports are free"
         yield ok("configuration", f"`tallystick node check` found no problems{rest}")
@@ -141,14 +149,14 @@ def _readiness(settings: NodeConfig) -> Finding:
     try:
         said = ask_node(settings, "/readyz", None)
     except (OSError, ValueError, HTTPException) as error:
-        return mend(
+        return error_finding(
             "node", f"a process is using the data directory, but the API does not respond: {error}"
         )
     if said.get("ready"):
         return ok("node", "running and ready")
     missing = said.get("missing")
     why = "; ".join(map(str, missing)) if isinstance(missing, list) else "no reason given"
-    return look("node", f"running but not ready: {why}")
+    return warning_finding("node", f"running but not ready: {why}")
 
 
 def _certificate(path: Path) -> Finding:
@@ -158,13 +166,13 @@ def _certificate(path: Path) -> Finding:
     try:
         ends = x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc
     except (OSError, ValueError) as error:
-        return unseen("certificate", str(error))
+        return unchecked_finding("certificate", str(error))
     left = ends - datetime.now(UTC)
     said = f"valid until {ends:%Y-%m-%d}"
     if left < timedelta(0):
-        return mend(
+        return error_finding(
             "certificate", f"expired on {ends:%Y-%m-%d}: clients that check expiry will reject it"
         )
     if left < EXPIRES_SOON:
-        return look("certificate", f"{said}: renew it for the same key before then")
+        return warning_finding("certificate", f"{said}: renew it for the same key before then")
     return ok("certificate", said)

@@ -14,7 +14,13 @@ from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from functools import partial
 
-from tallystick.cli.doctor.findings import Finding, look, mend, ok, unseen
+from tallystick.cli.doctor.findings import (
+    Finding,
+    error_finding,
+    ok,
+    unchecked_finding,
+    warning_finding,
+)
 from tallystick.network.handshake import dials
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
 from tallystick.network.transport.peer_connections import Peer, pin_fault
@@ -22,17 +28,17 @@ from tallystick.network.transport.tls import Identity, dialing_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 
-AT_ONCE = 16
+CONCURRENT_CHECKS = 16
 
 
-def look_at_peers(
+def diagnose_peers(
     me: NodeId, identity: Identity, peers: Sequence[Peer], precision_ms: int
 ) -> Iterator[Finding]:
     """Yield a finding for each peer that has an address. `precision_ms` is the maximum allowed
     clock skew.
     """
     asked = [peer for peer in peers if peer.host and pin_fault(peer) is None]
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
         yield from pool.map(partial(_ask, me, identity, precision_ms), asked)
 
 
@@ -52,11 +58,11 @@ def _ask(me: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Findi
     try:
         answer = _request(identity, peer)
     except (OSError, http.client.HTTPException, OperationalError) as error:
-        return _silent(about, place, error)
+        return _connection_failure(about, place, error)
     if answer.status == http.client.GONE:
-        return mend(about, f"{place} reports that this node is no longer a validator")
+        return error_finding(about, f"{place} reports that this node is no longer a validator")
     if answer.status == http.client.FORBIDDEN and dials(me, peer.node):
-        return mend(
+        return error_finding(
             about,
             f"{place} has a different key pinned for this node: send that bank this node's tls.crt",
         )
@@ -77,25 +83,25 @@ def _request(identity: Identity, peer: Peer) -> _Answer:
         connection.close()
 
 
-def _silent(about: str, place: str, error: Exception) -> Finding:
+def _connection_failure(about: str, place: str, error: Exception) -> Finding:
     """Return a finding that explains a failed connection to a peer."""
     match error:
         case OperationalError():
-            return unseen(about, str(error))
+            return unchecked_finding(about, str(error))
         case ssl.SSLCertVerificationError():
-            return mend(
+            return error_finding(
                 about, f"{place} presented a different certificate than the one configured for it"
             )
         case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE"):
-            return mend(about, f"the server at {place} is not a Tallystick node")
+            return error_finding(about, f"the server at {place} is not a Tallystick node")
         case ssl.SSLError() | ConnectionResetError() | http.client.HTTPException():
             why = (
                 "that bank has not added this node as a peer, or has not reloaded its configuration"
             )
-            return mend(about, f"{place} does not accept this node's certificate: {why}")
+            return error_finding(about, f"{place} does not accept this node's certificate: {why}")
         case OSError(strerror=why):
-            return look(about, f"{place} does not respond: {why or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
-    return look(about, f"{place}: {error}")
+            return warning_finding(about, f"{place} does not respond: {why or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
+    return warning_finding(about, f"{place}: {error}")
 
 
 def _clock(about: str, place: str, answer: _Answer, precision_ms: int) -> Finding:
@@ -107,5 +113,5 @@ def _clock(about: str, place: str, answer: _Answer, precision_ms: int) -> Findin
     apart = max(said - answer.ended, answer.began - (said + 1), 0.0)
     if apart * 1_000 > precision_ms:
         word = "ahead of" if said > answer.ended else "behind"
-        return mend(about, f"{place} answers, but its clock is at least {apart:.1f} s {word} ours", "timedatectl")  # fmt: skip
+        return error_finding(about, f"{place} answers, but its clock is at least {apart:.1f} s {word} ours", "timedatectl")  # fmt: skip
     return ok(about, f"{place} answers, and its clock is within a second of ours")

@@ -15,7 +15,7 @@ ledger.
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class NodeCheckResult:
     """The result of `tallystick node check`."""
 
     stops: tuple[str, ...]
@@ -25,7 +25,7 @@ class Checked:
     is_running: bool = False
 
 
-def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) -> Checked:
+def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) -> NodeCheckResult:
     """Run `tallystick node check` on `config` as the given user and group. Only root can specify
     another user.
     """
@@ -35,15 +35,15 @@ def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) ->
             command, user=uid, group=gid, extra_groups=(), cwd="/", capture_output=True, text=True, check=False, timeout=CHECK_SECONDS_MAX
         )  # fmt: skip
     except OSError as error:
-        return Checked((f"the node's user cannot run {program}: {error.strerror}",))
+        return NodeCheckResult((f"the node's user cannot run {program}: {error.strerror}",))
     except subprocess.TimeoutExpired:
-        return Checked((f"the check timed out after {CHECK_SECONDS_MAX:.0f} s",))
+        return NodeCheckResult((f"the check timed out after {CHECK_SECONDS_MAX:.0f} s",))
     try:
         document = json.loads(done.stdout or done.stderr)
         if "errors" in document:
-            return Checked(tuple(document["errors"]))
+            return NodeCheckResult(tuple(document["errors"]))
         stops, links = document["stops_the_start"], document["costs_a_link"]
-        return Checked(tuple(stops), tuple(links), bool(document["running"]))
+        return NodeCheckResult(tuple(stops), tuple(links), bool(document["running"]))
     except (ValueError, KeyError, TypeError):
         last = (done.stderr or done.stdout).strip().splitlines()[-1:] or [f"exit code {done.returncode}"]  # fmt: skip
-        return Checked((f"the check could not be run: {last[0]}",))
+        return NodeCheckResult((f"the check could not be run: {last[0]}",))

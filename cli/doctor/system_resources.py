@@ -12,8 +12,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.doctor.findings import Finding, look, mend, ok, unseen
-from tallystick.server.process.supervisor import OPEN_FILES_WANTED
+from tallystick.cli.doctor.findings import (
+    Finding,
+    error_finding,
+    ok,
+    unchecked_finding,
+    warning_finding,
+)
+from tallystick.server.process.supervisor import OPEN_FILES_TARGET
 
 MEMORY_MB_MIN: Final = 1_024
 """Minimum memory. A node needs 150 to 250 MB for its first few million payments, 500 MB with a
@@ -25,7 +31,7 @@ KERNEL_MIN: Final = (5, 10)
 CORES_WANTED: Final = 2.0
 
 
-def look_at_machine(root: Path = Path("/")) -> Iterator[Finding]:
+def diagnose_machine(root: Path = Path("/")) -> Iterator[Finding]:
     """Yield the findings for this machine's kernel and resources."""
     yield _kernel()
     yield _processors(root)
@@ -40,9 +46,9 @@ def _kernel() -> Finding:
     numbers = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
     said = f"{platform.system()} {release}, {platform.machine()}"
     if platform.system() != "Linux":
-        return mend("system", f"{said}: nodes require Linux")
+        return error_finding("system", f"{said}: nodes require Linux")
     if numbers < KERNEL_MIN:
-        return look(
+        return warning_finding(
             "system", f"{said}: this kernel no longer receives fixes", "apt-get full-upgrade"
         )
     return ok("system", said)
@@ -56,7 +62,7 @@ def _processors(root: Path) -> Finding:
             cores = min(cores, int(quota) / int(period))
     said = f"{cores:g} available"
     if cores < CORES_WANTED:
-        return look(
+        return warning_finding(
             "processors", f"{said}: enough to follow the network, but not for high throughput"
         )
     return ok("processors", said)
@@ -68,16 +74,16 @@ def _memory(root: Path) -> Finding:
         there_mb = known["MemTotal"] // 1_024
         free_mb = known["MemAvailable"] // 1_024
     except (OSError, KeyError, ValueError) as error:
-        return unseen("memory", f"{root / 'proc/meminfo'}: {error}")
+        return unchecked_finding("memory", f"{root / 'proc/meminfo'}: {error}")
     limits = [int(limit) >> 20 for limit in _limits(root, "memory.max") if limit.isdigit()]
     usable_mb = min([there_mb, *limits])
     said = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
     if limits and min(limits) < there_mb:
         said = f"limited by a cgroup to {usable_mb:,} MB of {there_mb:,}"
     if usable_mb < MEMORY_MB_MIN:
-        return mend("memory", f"{said}; {MEMORY_MB_WANTED:,} MB are recommended")
+        return error_finding("memory", f"{said}; {MEMORY_MB_WANTED:,} MB are recommended")
     if usable_mb < MEMORY_MB_WANTED or free_mb < MEMORY_MB_MIN // 2:
-        return look(
+        return warning_finding(
             "memory",
             f"{said}; {MEMORY_MB_WANTED:,} MB are recommended for a node with many accounts",
         )
@@ -88,14 +94,14 @@ def _swap(root: Path) -> Finding:
     try:
         lines = (root / "proc/swaps").read_text("utf-8", "replace").splitlines()[1:]
     except OSError as error:
-        return unseen("swap", str(error))
+        return unchecked_finding("swap", str(error))
     disks = [
         line.split()[0]
         for line in lines
         if line.split() and not line.startswith(("/dev/zram", "/dev/dm-"))
     ]
     if disks:
-        return look(
+        return warning_finding(
             "swap",
             f"{', '.join(disks)}: keys in memory could be swapped to disk unencrypted",
             "swapoff -a",
@@ -107,29 +113,29 @@ def _overcommit(root: Path) -> Finding:
     try:
         mode = (root / "proc/sys/vm/overcommit_memory").read_text().strip()
     except OSError as error:
-        return unseen("overcommit", str(error))
+        return unchecked_finding("overcommit", str(error))
     if mode == "2":
-        return look("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
+        return warning_finding("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
                     "sysctl vm.overcommit_memory=0")  # fmt: skip
     return ok("overcommit", "enabled")
 
 
 def _open_files(root: Path) -> Finding:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_WANTED:
-        return look(
+    if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_TARGET:
+        return warning_finding(
             "open files",
-            f"the limit is {hard:,}, but a node needs {OPEN_FILES_WANTED:,}; `tallystick node "
+            f"the limit is {hard:,}, but a node needs {OPEN_FILES_TARGET:,}; `tallystick node "
             "install` sets this for the service",
-            f"ulimit -Hn {OPEN_FILES_WANTED}",
+            f"ulimit -Hn {OPEN_FILES_TARGET}",
         )
     try:
         used, _, most = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
     except (OSError, ValueError) as error:
-        return unseen("open files", str(error))
-    if most - used < OPEN_FILES_WANTED:
-        return mend("open files", f"{used:,} of the system-wide limit of {most:,} are in use", f"sysctl fs.file-max={most * 4}")  # fmt: skip
-    return ok("open files", f"a process can open {OPEN_FILES_WANTED:,} files")
+        return unchecked_finding("open files", str(error))
+    if most - used < OPEN_FILES_TARGET:
+        return error_finding("open files", f"{used:,} of the system-wide limit of {most:,} are in use", f"sysctl fs.file-max={most * 4}")  # fmt: skip
+    return ok("open files", f"a process can open {OPEN_FILES_TARGET:,} files")
 
 
 def _meminfo(root: Path) -> dict[str, int]:

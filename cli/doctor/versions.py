@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from typing import Final
 
 import tallystick
-from tallystick.cli.doctor.findings import Finding, look, mend, ok
+from tallystick.cli.doctor.findings import Finding, error_finding, ok, warning_finding
 
 COMPILED: Final = (
     "tallystick.network.wire._hashing",
@@ -23,11 +23,11 @@ COMPILED: Final = (
 LIBRARIES: Final = ("aiohttp", "cryptography", "coincurve", "plyvel")
 
 
-def look_at_programs() -> Iterator[Finding]:
+def diagnose_software() -> Iterator[Finding]:
     """Yield the findings for the installed software."""
     yield ok("tallystick", f"{tallystick.__version__}, on Python {platform.python_version()}")
     if ssl.OPENSSL_VERSION_INFO < (3,):
-        yield look(
+        yield warning_finding(
             "OpenSSL", f"{ssl.OPENSSL_VERSION} no longer receives fixes", "apt-get full-upgrade"
         )
     else:
@@ -47,13 +47,15 @@ def _libraries() -> Finding:
     if not wrong:
         return ok("libraries", ", ".join(found))
     compiled = "apt-get install g++ libleveldb-dev python3-dev && " if "plyvel" in wrong else ""
-    return mend("libraries", "; ".join(wrong.values()), f"{compiled}pip install {' '.join(wrong)}")
+    return error_finding(
+        "libraries", "; ".join(wrong.values()), f"{compiled}pip install {' '.join(wrong)}"
+    )
 
 
 def _compiled() -> Finding:
     missing = [name for name in COMPILED if find_spec(name) is None]
     if missing:
-        return look(
+        return warning_finding(
             "compiled functions",
             f"{len(missing)} of {len(COMPILED)} C extensions are missing: the node works, but "
             "uses more CPU",

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.options import Json
-from tallystick.cli.output import fail, say, show, words_of
+from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -78,9 +78,9 @@ def haproxy(
             return
         write_output(out, plan.text.encode())
     except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     shown = json.dumps({"balancers": plan.balancers}, indent=2)
-    say(
+    print_result(
         as_json,
         {"file": str(out), "balancers": plan.balancers},
         f"Wrote {out}. Check it with: haproxy -c -f {out}",
@@ -131,8 +131,8 @@ def nginx(
         write_output(trusted, plan.certificates)
         write_output(out, plan.text.encode())
     except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, words_of(error))
-    say(
+        fail(as_json, error_text(error))
+    print_result(
         as_json,
         {"file": str(out), "address": f"https://{name}:{address_of(listen).port}/"},
         f"Wrote {out} and {trusted}. Include the first file in nginx's http {{ … }} block.",
@@ -155,14 +155,14 @@ def drain(
     """Drain a server from the load balancer before stopping it. Use `--back` after it has
     restarted.
     """
-    from tallystick.cli.edge.haproxy_socket import Control
+    from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 
     cut = 0
     try:
         if back:
-            Control(socket).take_back(name)
+            HaproxyAdmin(socket).take_back(name)
         else:
-            cut = Control(socket).drain(name, wait)
+            cut = HaproxyAdmin(socket).drain(name, wait)
     except (OSError, OperationalError) as error:
         fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
     left = f"{cut} connections were terminated" if cut else "no connections were terminated"
@@ -171,4 +171,4 @@ def drain(
         if back
         else f"{name} can be stopped: {left}"
     )
-    say(as_json, {"name": name, "drained": not back, "cut": cut}, done)
+    print_result(as_json, {"name": name, "drained": not back, "cut": cut}, done)

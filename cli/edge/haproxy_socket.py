@@ -20,7 +20,7 @@ READY: Final = "-ready"
 
 
 @dataclass(frozen=True, slots=True)
-class Control:
+class HaproxyAdmin:
     """Client for the admin socket of one HAProxy instance."""
 
     path: Path

@@ -12,13 +12,13 @@ from typing import Any
 from tallystick.cli.edge import haproxy, nginx
 from tallystick.cli.edge.backends import BackEnd, address_of, back_ends_of, common_name
 from tallystick.cli.edge.nginx import Site
-from tallystick.network.transport.tls import certificates_alone
+from tallystick.network.transport.tls import extract_certificates
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport.network_file import NetworkFile
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class HaproxyPlan:
     """The generated load balancer setup for one network."""
 
     text: str
@@ -42,7 +42,7 @@ class Plan:
 
 def haproxy_plan(
     network: Path, listen: str, web3: Sequence[str], user: str, socket: Path | None
-) -> Plan:
+) -> HaproxyPlan:
     """Build the output of `tallystick network edge haproxy`. Raise `OperationalError` or `BadFile`
     for unusable input.
     """
@@ -55,7 +55,7 @@ def haproxy_plan(
         services.append(haproxy.books(first.after(1), behind))
         balancers["books"] = [f"https://{first.after(1)}"]
         if web3:
-            services.append(haproxy.web3(first.after(2), _doors(web3, behind)))
+            services.append(haproxy.web3(first.after(2), _web3_backends(web3, behind)))
     elif web3:
         raise OperationalError(
             f"--web3 requires a books service in {file}, because a web3 server uses its certificate"
@@ -66,7 +66,7 @@ def haproxy_plan(
                 f"{str(path)!r}: the path contains characters that are not allowed in a "
                 "configuration file"
             )
-    return Plan(haproxy.configuration(services, user, socket), balancers, file)
+    return HaproxyPlan(haproxy.configuration(services, user, socket), balancers, file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,7 @@ def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
 
 def _certificates_in(path: Path) -> bytes:
     try:
-        return certificates_alone(path.read_bytes())
+        return extract_certificates(path.read_bytes())
     except ValueError:
         raise OperationalError(f"{path} does not contain a PEM certificate") from None
 
@@ -109,7 +109,7 @@ def _file(network: Path) -> Path:
     return network / "network.json" if network.is_dir() else network
 
 
-def _doors(addresses: Sequence[str], books: Sequence[BackEnd]) -> tuple[BackEnd, ...]:
+def _web3_backends(addresses: Sequence[str], books: Sequence[BackEnd]) -> tuple[BackEnd, ...]:
     """Return the web3 backends. Each uses the certificate of the books service on the same host, or
     else of the one at the same list index.
     """

@@ -5,10 +5,10 @@ from functools import partial
 from pathlib import Path
 
 from tallystick.cli.ledger.ledger_source import guard_record, keys_named, keys_of, ledger_of
-from tallystick.cli.ledger.progress_output import Display
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.node_client import NodeClient
 from tallystick.cli.options import settings_of
-from tallystick.cli.output import fail, say
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup.manifest import Manifest
@@ -29,7 +29,7 @@ def back_up(config: Path, to: Path, token: Path | None, key: str | None, as_json
     """Create a backup in `to` and print a summary. With `token`, fetch the data from the running
     node.
     """
-    settings, display = settings_of(config, as_json), Display(as_json)
+    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
     try:
         keys = keys_of(settings) if key is None else keys_named([key])
         seals = keys[-1] if keys else None
@@ -54,7 +54,7 @@ def back_up(config: Path, to: Path, token: Path | None, key: str | None, as_json
             f"encrypted with {seals.source} (key id {seals.id}): it cannot be restored without "
             "that key"
         )
-    say(
+    print_result(
         as_json,
         document,
         f"{to}: {settings.name} up to height {manifest.height:,}, {manifest.rows:,} rows",
@@ -94,7 +94,7 @@ def restore_ledger(
     """Restore a ledger from a backup, and print what was verified and whether the node may vote."""
     if depth not in ("merkle", "execute"):
         fail(as_json, f"--depth must be merkle or execute; got {depth!r}")
-    settings, display = settings_of(config, as_json), Display(as_json)
+    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
     try:
         done = restore(
             source,
@@ -109,7 +109,9 @@ def restore_ledger(
     except OperationalError as error:
         fail(as_json, str(error))
     display.finish()
-    say(as_json, _restored_document(done, signed), *_restored_lines(done, settings, signed))
+    print_result(
+        as_json, _restored_document(done, signed), *_restored_lines(done, settings, signed)
+    )
 
 
 def _restored_document(done: Restored, signed: bool) -> dict[str, object]:

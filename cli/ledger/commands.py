@@ -12,14 +12,14 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.output import fail, words_of
+from tallystick.cli.output import error_text, fail
 
 ledger_app = typer.Typer(
     no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
 )
 
 Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
-Opens = Annotated[
+KeyOption = Annotated[
     list[str] | None,
     typer.Option(
         "--key",
@@ -49,7 +49,7 @@ def verify(
             help="records, headers, merkle or execute. Each includes the previous checks.",
         ),
     ] = "merkle",
-    key: Opens = None,
+    key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
     """Verify a backup, or a stopped node's ledger and archive, and report every damaged record.
@@ -87,7 +87,7 @@ def repair(
             "--archive", help="The node's archive directory, if it is not set in node.toml."
         ),
     ] = None,
-    key: Opens = None,
+    key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
     """Find damage in a stopped node's ledger and rebuild it from certified blocks, taken from the
@@ -140,7 +140,7 @@ def backup(
         except OSError as error:
             fail(
                 as_json,
-                f"the backup was created, but an old one could not be deleted: {words_of(error)}",
+                f"the backup was created, but an old one could not be deleted: {error_text(error)}",
             )
 
 
@@ -156,7 +156,7 @@ def restore(
             help="merkle, or execute to also re-execute every block.",
         ),
     ] = "merkle",
-    key: Opens = None,
+    key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
     """Restore a node's ledger from a backup, after verifying its contents and the quorum
@@ -176,7 +176,7 @@ def prune(
     back: Annotated[
         bool, typer.Option("--put-back", help="Restore blocks from the archive.")
     ] = False,
-    key: Opens = None,
+    key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
     """Move a stopped node's old blocks to an archive. Balances and their proofs remain
@@ -206,7 +206,7 @@ def compare(
     evidence: Annotated[
         Path | None, typer.Option(help="Write evidence from both ledgers to this JSON file.")
     ] = None,
-    key: Opens = None,
+    key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
     """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if they
@@ -240,7 +240,7 @@ def export(
     from tallystick.cli.ledger.export import add_cosignatures, export_tiles
     from tallystick.cli.node_client import NodeClient
     from tallystick.cli.options import settings_of
-    from tallystick.cli.output import fail, say
+    from tallystick.cli.output import fail, print_result
     from tallystick.network.wire.errors import OperationalError
     from tallystick.network.wire.genesis import genesis_from_json
 
@@ -248,7 +248,9 @@ def export(
     try:
         if cosigned is not None:
             added = add_cosignatures(tiles, cosigned.read_bytes())
-            say(as_json, {"lines": added}, f"{added} lines added to {tiles / 'checkpoint'}")
+            print_result(
+                as_json, {"lines": added}, f"{added} lines added to {tiles / 'checkpoint'}"
+            )
             return
         client = NodeClient(
             settings.api_host,
@@ -260,4 +262,6 @@ def export(
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
     said = {"size": done.size, "files": done.written}
-    say(as_json, said, f"{tiles} contains {done.size} block hashes; {done.written} files are new")
+    print_result(
+        as_json, said, f"{tiles} contains {done.size} block hashes; {done.written} files are new"
+    )

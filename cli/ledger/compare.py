@@ -10,10 +10,10 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import opened, place_of, read_genesis
-from tallystick.cli.ledger.progress_output import Display
+from tallystick.cli.ledger.ledger_source import locate_ledger, opened, read_genesis
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.node_client import NodeClient
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import from_document, receipt_from_bytes
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -26,10 +26,10 @@ from tallystick.node.maintenance.backup.manifest import CERTIFICATE
 from tallystick.node.maintenance.store_factory import scratch_in
 from tallystick.node.maintenance.verify.findings import EXIT_DAMAGED
 from tallystick.node.maintenance.verify.ledger_diff import (
+    ComparedBlock,
+    ComparedLedger,
     Difference,
-    Seen,
-    Side,
-    StoredSide,
+    StoredLedger,
     compare,
 )
 
@@ -45,7 +45,7 @@ def compare_ledgers(
     """Print where two ledgers diverge, and exit with 3 if they do. `credentials` are the
     certificate and token for a node given by URL.
     """
-    display = Display(as_json)
+    display = ProgressDisplay(as_json)
     try:
         if evidence is not None:
             check_writable(evidence)
@@ -53,12 +53,12 @@ def compare_ledgers(
         if evidence is not None and found.differs:
             write_output(evidence, (json.dumps(found.document(), indent=2) + "\n").encode())
     except (OperationalError, OSError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     display.finish()
     lines = [found.sentence]
     if evidence is not None and found.differs:
         lines.append(f"evidence written to {evidence}")
-    say(as_json, found.document(), *lines)
+    print_result(as_json, found.document(), *lines)
     raise typer.Exit(EXIT_DAMAGED if found.differs else 0)
 
 
@@ -67,12 +67,12 @@ def _compared(
     genesis: Path,
     credentials: tuple[Path | None, Path | None],
     opens: Sequence[str],
-    display: Display,
+    display: ProgressDisplay,
 ) -> Difference:
     with ExitStack() as stack:
-        sides: list[Side] = []
+        sides: list[ComparedLedger] = []
         places = {
-            name: place_of(Path(name), None, genesis, opens)
+            name: locate_ledger(Path(name), None, genesis, opens)
             for name in names
             if not name.startswith("https://")
         }
@@ -85,7 +85,7 @@ def _compared(
             if place.backup:  # the other side is often its node, which has the keys
                 place = replace(place, keys=keys)
             store, _ = stack.enter_context(opened(place))
-            sides.append(StoredSide(name, store))
+            sides.append(StoredLedger(name, store))
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="tallystick-")))
         one, other = sides
         return compare(
@@ -104,7 +104,7 @@ def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClien
 
 class HttpSide:
     """Reads blocks and receipts from a running node for a ledger comparison. Implements
-    `comparing.Side`.
+    `comparing.ComparedLedger`.
     """
 
     def __init__(self, name: str, client: NodeClient) -> None:
@@ -120,7 +120,7 @@ class HttpSide:
             return bytes.fromhex(self._document(self.first)["header"]["parent_link"])
         return bytes.fromhex(self._document(height)["link"])
 
-    def block(self, height: int) -> Seen:
+    def block(self, height: int) -> ComparedBlock:
         document = self._document(height)
         shown = document["certificate"]
         try:
@@ -130,7 +130,7 @@ class HttpSide:
             ids = tuple([bytes.fromhex(each) for each in document["body_ids"]])
         except (Refused, ValueError, KeyError, TypeError) as error:
             raise OperationalError(f"{self.name}: block {height} cannot be read: {error}") from None
-        return Seen(header, result, certificate, ids, None, None)
+        return ComparedBlock(header, result, certificate, ids, None, None)
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
         """Return the outcomes of these transactions from the node's receipts, or None if any

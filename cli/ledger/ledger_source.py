@@ -31,7 +31,7 @@ afterwards.
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LedgerLocation:
     """The location of a local ledger: a data directory or a backup."""
 
     folder: Path
@@ -55,9 +55,9 @@ def keys_named(sources: Sequence[str]) -> Keys:
     return open_keys(sources, Path())
 
 
-def place_of(
+def locate_ledger(
     target: Path | None, config: Path | None, genesis: Path | None, opens: Sequence[str] = ()
-) -> Place:
+) -> LedgerLocation:
     """Locate the ledger given on the command line. `opens` lists key sources for a backup. Raise
     `OperationalError` if something is missing.
     """
@@ -73,17 +73,19 @@ def place_of(
         except ConfigError as error:
             raise OperationalError(f"{config}: {'; '.join(error.errors)}") from None
         genesis_file, archive = read_genesis(settings.genesis), settings.storage.archive
-        return Place(settings.data, genesis_file, False, keys_of(settings), archive)
+        return LedgerLocation(settings.data, genesis_file, False, keys_of(settings), archive)
     folder = target or Path()
     if (folder / MANIFEST).is_file():
-        return Place(folder, read_genesis(genesis or folder / GENESIS), True, keys_named(opens))
+        return LedgerLocation(
+            folder, read_genesis(genesis or folder / GENESIS), True, keys_named(opens)
+        )
     if not (folder / "ledger").is_dir():
         raise OperationalError(f"{folder} does not contain a ledger, a backup or an archive")
     if genesis is None:
         raise OperationalError(
             f"--genesis is required: {folder} is verified against the network's genesis file"
         )
-    return Place(folder, read_genesis(genesis), False, keys_named(opens))
+    return LedgerLocation(folder, read_genesis(genesis), False, keys_named(opens))
 
 
 def read_genesis(path: Path) -> Genesis:
@@ -108,9 +110,9 @@ def ledger_of(settings: NodeConfig, *, to_read: bool = False) -> Iterator[NodeSt
         raise OperationalError(sentence)
     with ExitStack() as stack:
         if to_read:
-            folder, held = stack.enter_context(held_to_read(settings.data))
+            folder, held = stack.enter_context(locked_for_reading(settings.data))
         else:
-            folder, held = settings.data, hold(settings.data)
+            folder, held = settings.data, lock_data_folder(settings.data)
             stack.callback(held.release)
         store = open_ledger(folder, keys_of(settings), held)
         stack.callback(store.close)
@@ -118,12 +120,12 @@ def ledger_of(settings: NodeConfig, *, to_read: bool = False) -> Iterator[NodeSt
 
 
 @contextmanager
-def held_to_read(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
+def locked_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
     """Lock a data directory for reading, and yield its path and the lock. If the directory is not
     writable, yield a copy instead. Error messages always refer to `folder`.
     """
     try:
-        held = hold(folder)
+        held = lock_data_folder(folder)
     except FolderNotWritable:
         held = None
     if held is not None:
@@ -136,7 +138,7 @@ def held_to_read(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
         try:
             copy = stack.enter_context(readable_copy(folder))
         except FolderInUse:
-            raise _runs(folder) from None
+            raise _in_use_error(folder) from None
         held = FolderLock(copy)
         stack.callback(held.release)
         try:
@@ -146,7 +148,7 @@ def held_to_read(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
 
 
 @contextmanager
-def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore]]]:
+def opened(place: LedgerLocation) -> Iterator[tuple[NodeStore, Callable[[], WritableStore]]]:
     """Open a ledger for reading, and yield it with a function that creates an empty temporary
     database. Temporary files are deleted on exit.
 
@@ -161,7 +163,7 @@ def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore
             manifest = read_manifest(place.folder)
             fill(store, place.folder, manifest, place.genesis, opens=place.keys)
         else:
-            folder, held = stack.enter_context(held_to_read(place.folder))
+            folder, held = stack.enter_context(locked_for_reading(place.folder))
             scratch = folder / SCRATCH
             shutil.rmtree(scratch, ignore_errors=True)  # left over from a killed run
             stack.callback(shutil.rmtree, scratch, ignore_errors=True)
@@ -170,7 +172,7 @@ def opened(place: Place) -> Iterator[tuple[NodeStore, Callable[[], WritableStore
         yield store, lambda: scratch_in(scratch / "again")
 
 
-def hold(folder: Path) -> FolderLock:
+def lock_data_folder(folder: Path) -> FolderLock:
     """Lock a data directory so that no node can use it, and return the lock. Raise
     `OperationalError` if it is missing or in use, or `FolderNotWritable` if it is not writable.
     """
@@ -179,10 +181,10 @@ def hold(folder: Path) -> FolderLock:
     try:
         return FolderLock(folder)
     except FolderInUse:
-        raise _runs(folder) from None
+        raise _in_use_error(folder) from None
 
 
-def _runs(folder: Path) -> OperationalError:
+def _in_use_error(folder: Path) -> OperationalError:
     return OperationalError(
         f"{folder} is in use: the node is running. Stop it first or, for a validator, create a "
         "backup (`tallystick ledger backup` with --token) and use that"

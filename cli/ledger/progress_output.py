@@ -12,7 +12,7 @@ SHOWN_MAX = 20
 SECONDS_PER_LINE = 0.5
 
 
-class Display:
+class ProgressDisplay:
     """A single-line progress indicator on standard error. Prints nothing unless that is a
     terminal.
     """
@@ -42,7 +42,7 @@ class Display:
         return time.monotonic() - self.began
 
 
-def told(findings: tuple[Finding, ...], left_out: int = 0) -> list[str]:
+def finding_lines(findings: tuple[Finding, ...], left_out: int = 0) -> list[str]:
     """Format findings as lines of text, showing at most `SHOWN_MAX`."""
     lines = [f"  {finding.sentence()}" for finding in findings[:SHOWN_MAX]]
     more = len(findings) - SHOWN_MAX + left_out

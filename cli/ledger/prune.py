@@ -8,13 +8,13 @@ from pathlib import Path
 import typer
 
 from tallystick.cli.ledger.ledger_source import keys_named, keys_of, ledger_of
-from tallystick.cli.ledger.progress_output import Display
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.options import settings_of
-from tallystick.cli.output import EXIT_FAILED, fail, say
+from tallystick.cli.output import EXIT_FAILED, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
-from tallystick.node.maintenance.prune.unarchive import put_back
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.preflight import genesis_of
 
 
@@ -24,12 +24,12 @@ def prune_ledger(
     """Archive or restore blocks and print how many were moved. Exit with 1, listing each gap and
     damaged file, if some blocks could not be restored.
     """
-    settings, display = settings_of(config, as_json), Display(as_json)
+    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
     try:
         kept = Archive(archive, (*keys_named(opens), *keys_of(settings)))
         with ledger_of(settings) as store:
             if back:
-                done = put_back(store, genesis_of(settings), kept, display)
+                done = restore_blocks(store, genesis_of(settings), kept, display)
             else:
                 keep_ms = settings.storage.keep_days * 86_400_000
                 done = prune(store, genesis_of(settings), kept, display, keep_ms)
@@ -47,7 +47,7 @@ def prune_ledger(
     moved = f"restored from {archive}" if back else f"archived in {archive}"
     why = "their idempotency keys are still reserved, or they are within `keep_days`"
     stays = "" if done.blocks or back else f"; no blocks are old enough to archive: {why}"
-    say(
+    print_result(
         as_json,
         document,
         f"{settings.data}: {done.blocks:,} blocks {moved} ({done.files:,} files)",

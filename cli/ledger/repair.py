@@ -6,16 +6,16 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import guard_record, hold, keys_named, keys_of
-from tallystick.cli.ledger.progress_output import Display, told
+from tallystick.cli.ledger.ledger_source import guard_record, keys_named, keys_of, lock_data_folder
+from tallystick.cli.ledger.progress_output import ProgressDisplay, finding_lines
 from tallystick.cli.options import settings_of
-from tallystick.cli.output import fail, say
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.composition import links_of
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.peer_client import PeerBlocks
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair
+from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import EXIT_DIVERGED, Progress
 from tallystick.node.preflight import genesis_of
 from tallystick.node.runtime.clock import WallClock
@@ -34,11 +34,11 @@ def repair_ledger(
     """Repair a node's ledger and print the result. Exit with 4 if re-executing certified blocks
     gives a different result.
     """
-    settings, display = settings_of(config, as_json), Display(as_json)
+    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
-        hold(settings.data).release()
-        node = Node(
+        lock_data_folder(settings.data).release()
+        node = RepairTarget(
             settings.data,
             genesis_of(settings),
             settings.role == "member",
@@ -66,7 +66,7 @@ def repair_ledger(
         )
         raise typer.Exit(EXIT_DIVERGED) from None
     display.finish()
-    say(as_json, _repaired_document(done), *_repaired_lines(done, settings))
+    print_result(as_json, _repaired_document(done), *_repaired_lines(done, settings))
 
 
 def _archive_of(settings: NodeConfig, folder: Path | None, opens: Sequence[str]) -> Archive | None:
@@ -81,7 +81,7 @@ def _archive_of(settings: NodeConfig, folder: Path | None, opens: Sequence[str])
 
 async def _repaired(
     settings: NodeConfig,
-    node: Node,
+    node: RepairTarget,
     progress: Progress,
     *,
     rebuild: bool,
@@ -134,7 +134,11 @@ def _repaired_lines(done: Repaired, settings: NodeConfig) -> list[str]:
             f"{settings.data}: intact up to height {done.height:,}, nothing to repair",
             *(line + more for line in without),
         ]
-    lines = [f"{len(done.findings):,} findings:", *told(done.findings)] if done.findings else []
+    lines = (
+        [f"{len(done.findings):,} findings:", *finding_lines(done.findings)]
+        if done.findings
+        else []
+    )
     lines.append(
         f"{settings.data}: rebuilt up to height {done.height:,}, state root {done.state_root.hex()}"
     )

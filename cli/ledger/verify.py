@@ -7,9 +7,15 @@ from typing import NoReturn
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import Place, keys_named, opened, place_of, read_genesis
-from tallystick.cli.ledger.progress_output import Display, told
-from tallystick.cli.output import fail, say
+from tallystick.cli.ledger.ledger_source import (
+    LedgerLocation,
+    keys_named,
+    locate_ledger,
+    opened,
+    read_genesis,
+)
+from tallystick.cli.ledger.progress_output import ProgressDisplay, finding_lines
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.maintenance.prune.archive import Archive
@@ -37,12 +43,12 @@ def verify_ledger(
     as_json: bool,
 ) -> None:
     """Verify a ledger, print the findings, and exit with the corresponding code."""
-    wanted, display = depth_of(depth, as_json), Display(as_json)
+    wanted, display = depth_of(depth, as_json), ProgressDisplay(as_json)
     archived: ArchiveReport | None = None
     try:
         if target is not None and target.is_dir() and Archive(target).has_files:
             verify_archive(target, config, genesis, opens, display, as_json)
-        place = place_of(target, config, genesis, opens)
+        place = locate_ledger(target, config, genesis, opens)
         archive = None if place.archive is None else Archive(place.archive, _keys(place, opens))
         with opened(place) as (store, scratch):
             check_network(store, place.genesis)
@@ -59,11 +65,11 @@ def verify_ledger(
     if archive is not None and archived is not None:
         document["archive"] = _archive_document(archive.folder, archived)
         lines += _archive_lines(archive.folder, archived)
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
     raise typer.Exit(report.exit_code or _exit_code(archived))
 
 
-def _keys(place: Place, opens: Sequence[str]) -> Keys:
+def _keys(place: LedgerLocation, opens: Sequence[str]) -> Keys:
     return (*keys_named(opens), *place.keys)
 
 
@@ -72,7 +78,7 @@ def verify_archive(
     config: Path | None,
     genesis: Path | None,
     opens: Sequence[str],
-    display: Display,
+    display: ProgressDisplay,
     as_json: bool,
 ) -> NoReturn:
     """Verify an archive directory, print the findings, and exit with the corresponding code.
@@ -80,7 +86,7 @@ def verify_archive(
     """
     with ExitStack() as stack:
         if config is not None:
-            place = place_of(None, config, None)
+            place = locate_ledger(None, config, None)
             archive, store = (
                 Archive(folder, _keys(place, opens)),
                 stack.enter_context(opened(place))[0],
@@ -95,7 +101,7 @@ def verify_archive(
                 "genesis file with --genesis"
             )
     display.finish()
-    say(as_json, _archive_document(folder, report), *_archive_lines(folder, report))
+    print_result(as_json, _archive_document(folder, report), *_archive_lines(folder, report))
     raise typer.Exit(_exit_code(report))
 
 
@@ -156,7 +162,7 @@ def _report_lines(report: Report, folder: Path, seconds: float) -> list[str]:
         )
     if not count:
         return [*lines, "sound"]
-    lines += [f"{count:,} findings:", *told(report.findings, report.left_out)]
+    lines += [f"{count:,} findings:", *finding_lines(report.findings, report.left_out)]
     if report.exit_code == EXIT_DAMAGED:
         return [
             *lines,

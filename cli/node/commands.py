@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.node_request import ask_node, refused, token_in
+from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bearer_token
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
 if TYPE_CHECKING:
-    from tallystick.node.composition import Composed
+    from tallystick.node.composition import AssembledNode
 
 node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
 observer_app = typer.Typer(no_args_is_help=True)
@@ -51,12 +51,12 @@ def check(config: Config, as_json: Json = False) -> None:
     Works for validators and observers, running or stopped, and changes nothing. Exits with 1 if
     there is any problem, even one that affects only a peer.
     """
-    from tallystick.cli.node.config_check import look
+    from tallystick.cli.node.config_check import check_startup
     from tallystick.server.process.log_setup import configure_logging
 
     settings = settings_of(config, as_json)
     configure_logging(settings.name, "error")
-    found = look(settings)
+    found = check_startup(settings)
     document = {
         "stops_the_start": found.stops,
         "costs_a_link": found.links,
@@ -71,7 +71,7 @@ def check(config: Config, as_json: Json = False) -> None:
         lines = [f"{settings.name}: no problems found{rest if found.is_running else ''}"]
     lines += [f"warning: {sentence}" for sentence in found.expires]
     lines += [f"identity provider unavailable: {sentence}" for sentence in found.issuers]
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
     raise typer.Exit(1 if found.stops or found.links else 0)
 
 
@@ -119,7 +119,7 @@ def prepare_spare(
         f"Before starting it, restore this from another node or a backup: {each}"
         for each in made.missing
     ]
-    say(as_json, document, sentences, *lacks)
+    print_result(as_json, document, sentences, *lacks)
 
 
 @node_app.command("make-keys")
@@ -152,7 +152,7 @@ def make_keys(
         f"  tallystick members change --joining ID:{name}:PARTICIPANT:{made.text}\n"
         f"Before that, every other node must add it as a peer with tls_key_hash {made.tls_key_hash.hex()}"
     )
-    say(as_json, document, sentences)
+    print_result(as_json, document, sentences)
 
 
 @observer_app.callback()
@@ -169,10 +169,10 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 
 
 def _run(
-    compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
+    compose: Callable[[NodeConfig], "AssembledNode"], path: Path, join: bool, as_json: bool
 ) -> None:
     from tallystick.server.process.log_setup import LOG, configure_logging
-    from tallystick.server.process.log_writer import LogOutput, let_go_of_output
+    from tallystick.server.process.log_writer import LogOutput, detach_output
     from tallystick.server.process.supervisor import run_process
 
     settings = settings_of(path, as_json)
@@ -182,7 +182,7 @@ def _run(
 
         join_first(settings, as_json)
 
-    async def build() -> "Composed":
+    async def build() -> "AssembledNode":
         return compose(settings)
 
     address = f"https://{bracketed(settings.api_host)}:{settings.api_port}"
@@ -203,7 +203,7 @@ def _run(
         fail(as_json, f"{error.filename}: {error.strerror}")
     output.finish()
     LOG.finish()
-    let_go_of_output()
+    detach_output()
     raise typer.Exit(code)
 
 
@@ -224,7 +224,7 @@ def status(
     """Show whether the running node is ready and, if not, why. Exits with 1 if it is not ready."""
     # the caller may not be able to read the keys
     settings = settings_of(config, as_json, files=False)
-    bearer = None if token is None else token_in(token, as_json)
+    bearer = None if token is None else read_bearer_token(token, as_json)
     try:
         readiness = ask_node(settings, "/readyz", None)
         full = None if bearer is None else ask_node(settings, "/v1/status", bearer)
@@ -236,7 +236,7 @@ def status(
             "halted, `tallystick why-stalled` shows why",
         )
     if full is not None and "height" not in full:
-        refused(settings, full, as_json)
+        exit_with_node_error(settings, full, as_json)
     document = {"node": settings.name, **readiness, "status": full}
     missing = readiness.get("missing")
     lines = [f"{settings.name}: {'ready' if readiness.get('ready') else 'not ready'}"]
@@ -245,7 +245,7 @@ def status(
         lines += [
             f"  {name:14} {full.get(name)}" for name in ("height", "view", "leader", "state_root")
         ]
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
     raise typer.Exit(0 if readiness.get("ready") else 1)
 
 
@@ -264,7 +264,7 @@ def hand_over(
     # the caller may not be able to read the keys
     settings = settings_of(config, as_json, files=False)
     path = "/v1/operations/hand-over" + ("" if to is None else f"?to={to}")
-    bearer = token_in(token, as_json)
+    bearer = read_bearer_token(token, as_json)
     try:
         found = ask_node(settings, path, bearer, "POST")
         leader = None
@@ -280,17 +280,19 @@ def hand_over(
     if found.get("code") == "NOT_LEADER":
         document = {"handed_over": False, "leader": leader}
         who = "another validator" if leader is None else f"validator {leader}"
-        say(as_json, document, f"{settings.name} is not the leader ({who} is); nothing to do")
+        print_result(
+            as_json, document, f"{settings.name} is not the leader ({who} is); nothing to do"
+        )
         return
     if "handed_over" not in found:
-        refused(settings, found, as_json)
+        exit_with_node_error(settings, found, as_json)
     if not found["handed_over"]:
         fail(
             as_json,
             f"no other validator took over in time; validator {found['leader']} is the leader",
         )
     leader, view = found["leader"], found["view"]
-    say(
+    print_result(
         as_json,
         found,
         f"{settings.name} handed over: validator {leader} is the leader in view {view}",

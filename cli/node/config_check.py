@@ -26,8 +26,8 @@ from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.preflight import (
     certified_key,
     check_address,
+    check_free_space,
     check_id,
-    check_room,
     check_writable,
     checkpoint_signer,
     genesis_of,
@@ -45,7 +45,7 @@ from tallystick.server.http.credential_store import Credentials
 
 
 @dataclass(slots=True)
-class Found:
+class StartupProblems:
     """The problems that `node check` found, as one message each."""
 
     stops: list[str] = field(default_factory=list)
@@ -62,13 +62,13 @@ class Found:
     """
 
 
-def look(settings: NodeConfig) -> Found:
+def check_startup(settings: NodeConfig) -> StartupProblems:
     """Run all applicable checks on a node and return the problems found. The checks are
     independent, so that one failure does not hide another.
     """
-    found = Found()
+    found = StartupProblems()
     found.links = [why for peer in peers_of(settings) if (why := pin_fault(peer)) is not None]
-    found.links += _other_keys(settings)
+    found.links += _key_mismatches(settings)
     now_s = time.time()
     found.expires = [each.words(now_s) for each in expiring_of_node(settings) if each.told(now_s)]
     for each in _files(settings):
@@ -76,7 +76,7 @@ def look(settings: NodeConfig) -> Found:
             each()
         except (OperationalError, OSError) as error:
             found.stops.append(str(error))
-    found.issuers = asyncio.run(_silent_issuers(settings))
+    found.issuers = asyncio.run(_unreachable_issuers(settings))
     try:
         with readable_copy(settings.data) as copy:
             for host, port in (
@@ -96,7 +96,7 @@ def look(settings: NodeConfig) -> Found:
     return found
 
 
-def _other_keys(settings: NodeConfig) -> Iterator[str]:
+def _key_mismatches(settings: NodeConfig) -> Iterator[str]:
     """Yield a message for each peer whose pinned key differs from the genesis document. A
     validator's key never changes for a given id, so this check is valid in every epoch.
     """
@@ -124,7 +124,7 @@ def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
     if settings.guard is not None:
         yield partial(check_writable, settings.guard, "the guard")
     yield partial(check_writable, settings.data, "the data folder")
-    yield partial(check_room, settings.data)
+    yield partial(check_free_space, settings.data)
     if settings.storage.archive is not None:
         yield partial(check_writable, settings.storage.archive, "the archive")
     yield lambda: _credentials(settings)
@@ -138,7 +138,7 @@ def _id(settings: NodeConfig) -> None:
         check_id(settings, genesis)
 
 
-async def _silent_issuers(settings: NodeConfig) -> list[str]:
+async def _unreachable_issuers(settings: NodeConfig) -> list[str]:
     """Fetch each configured identity provider's keys, and return the errors."""
     try:
         entries = () if settings.issuers is None else load_issuers(settings.issuers)

@@ -9,9 +9,9 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from tallystick.cli.node_request import ask_node, refused, token_in
+from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bearer_token
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
@@ -30,14 +30,14 @@ def why_stalled(
     with 1 if the node is stalled, halted or not responding.
     """
     settings = settings_of(config, as_json)
-    bearer = token_in(token, as_json)
+    bearer = read_bearer_token(token, as_json)
     try:
         found = ask_node(settings, "/v1/why-stalled", bearer)
     except (OSError, ValueError) as error:
         _fail_without_answer(settings, as_json, error)
     if "stalled" not in found:
-        refused(settings, found, as_json)
-    say(as_json, found, *_lines(settings.name, found))
+        exit_with_node_error(settings, found, as_json)
+    print_result(as_json, found, *_lines(settings.name, found))
     raise typer.Exit(1 if found["stalled"] else 0)
 
 
@@ -55,7 +55,7 @@ def list_evidence(
     Exit codes: 0 the node responded, with or without evidence; 1 no response, or an invalid one.
     """
     settings = settings_of(config, as_json)
-    bearer = token_in(token, as_json)
+    bearer = read_bearer_token(token, as_json)
     documents = _all_evidence(settings, bearer, as_json)
     try:
         files = [evidence_from_document(document) for document in documents]
@@ -67,9 +67,9 @@ def list_evidence(
             for number, file in enumerate(files):
                 write_output(out / f"evidence-{number}.json", evidence_to_bytes(file))
         except OSError as error:
-            fail(as_json, words_of(error))
+            fail(as_json, error_text(error))
     lines = [file.evidence.sentence for file in files] or [f"{settings.name} holds no evidence"]
-    say(as_json, {"evidence": documents, "total": len(documents)}, *lines)
+    print_result(as_json, {"evidence": documents, "total": len(documents)}, *lines)
 
 
 def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
@@ -82,7 +82,7 @@ def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[obje
             _fail_without_answer(settings, as_json, error)
         more, total = found.get("evidence"), found.get("total")
         if not isinstance(more, list) or not isinstance(total, int):
-            refused(settings, found, as_json)
+            exit_with_node_error(settings, found, as_json)
         documents += more
         if not more or len(documents) >= total:
             return documents

@@ -11,7 +11,7 @@ import typer
 
 from tallystick.cli.node.commands import node_app
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
@@ -65,7 +65,7 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
         if head.rewriting
         else "are encrypted with new data keys"
     )
-    say(
+    print_result(
         as_json,
         document,
         f"{settings.name}: the data can now be decrypted only with {keys[-1].source} (id "
@@ -135,7 +135,7 @@ def seal(config: Config, as_json: Json = False) -> None:
         rows = seal_plain(settings.data, keys[0], lambda rows: _progress(as_json, rows))
     except (OperationalError, OSError) as error:
         fail(as_json, str(error))
-    say(
+    print_result(
         as_json,
         {"key": keys[0].id, "rows": rows},
         f"{settings.name}: encrypted {rows} rows with {keys[0].source} (id {keys[0].id}).",

@@ -5,13 +5,13 @@ snapshot before the first start.
 import asyncio
 
 from tallystick.cli.ledger.ledger_source import guard_record, keys_of
-from tallystick.cli.ledger.progress_output import Display
-from tallystick.cli.output import fail, say
+from tallystick.cli.ledger.progress_output import ProgressDisplay
+from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.composition import links_of
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.join.procedure import Joined, join
-from tallystick.node.maintenance.peer_client import PeerAnswers
+from tallystick.node.maintenance.peer_client import CatchUpClient
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.preflight import genesis_of
 from tallystick.node.runtime.clock import WallClock
@@ -21,7 +21,7 @@ def join_first(settings: NodeConfig, as_json: bool) -> None:
     """Join the network from a snapshot and print the result. Do nothing if a ledger already exists,
     so that `--join` can stay in a systemd unit.
     """
-    display = Display(as_json)
+    display = ProgressDisplay(as_json)
     try:
         settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)
         done = asyncio.run(_joined(settings, display))
@@ -35,12 +35,12 @@ def join_first(settings: NodeConfig, as_json: bool) -> None:
             f"{settings.name} joined at height {done.height:,} in {seconds:.1f} s,"
             f" state root {done.state_root.hex()}"
         )
-        say(as_json, document, sentence)
+        print_result(as_json, document, sentence)
 
 
-async def _joined(settings: NodeConfig, display: Display) -> Joined | None:
+async def _joined(settings: NodeConfig, display: ProgressDisplay) -> Joined | None:
     folder, keys = settings.storage.archive, keys_of(settings)
-    peers = PeerAnswers(lambda: links_of(settings, WallClock()))
+    peers = CatchUpClient(lambda: links_of(settings, WallClock()))
     try:
         return await join(
             settings.data,

@@ -8,7 +8,7 @@ import msgspec
 import typer
 
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.wire.errors import OperationalError
@@ -61,11 +61,11 @@ def invite(
         made.founded()
         write_output(out, msgspec.json.format(msgspec.json.encode(made)) + b"\n")
     except (OSError, ValueError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     words = made.fingerprint
     document = {"file": str(out), "peers": len(cards), "fingerprint": words}
     said = f"Send {out} to the new bank. It lists {len(cards)} nodes"
-    say(
+    print_result(
         as_json,
         document,
         said,
@@ -87,8 +87,12 @@ def prepare(
     """Create a new node's keys and configuration from an invitation, and the node descriptor for
     the other banks and the governor.
     """
-    from tallystick.cli.onboarding.node_descriptors import check_place, fingerprint, read_invitation
-    from tallystick.cli.onboarding.node_setup import CONFIGURATION, DATA, Wanted
+    from tallystick.cli.onboarding.node_descriptors import (
+        check_node_address,
+        fingerprint,
+        read_invitation,
+    )
+    from tallystick.cli.onboarding.node_setup import CONFIGURATION, DATA, NewNodeSettings
     from tallystick.cli.onboarding.node_setup import prepare as make
 
     is_member = id_ < OBSERVER_ID_MIN
@@ -100,9 +104,9 @@ def prepare(
     if folder is None and "/" in name:
         fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
     try:
-        check_place(host, peer_port if host else 0, "--host")
+        check_node_address(host, peer_port if host else 0, "--host")
         read = read_invitation(invitation)
-        wanted = Wanted(
+        wanted = NewNodeSettings(
             id=id_,
             name=name,
             participant=_participant(read.founded(), participant or name) if is_member else 0,
@@ -114,7 +118,7 @@ def prepare(
         )
         made = make(read, wanted)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     hash_, words = genesis_hash(made.genesis).hex(), fingerprint(made.card)
     document = {
         "config": str(made.config),
@@ -137,7 +141,7 @@ def prepare(
         ),
         f"Then: tallystick {group} install --config {quote(str(made.config))}",
     ]
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
 
 
 def add_peer(
@@ -156,7 +160,7 @@ def add_peer(
         read = read_card(card)
         is_new = add(settings, read)
     except (OSError, ValueError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     words = fingerprint(read)
     said = (
         f"Added {read.name} ({read.id}) as a peer of {settings.name}. Ask that bank to read "
@@ -165,7 +169,7 @@ def add_peer(
         else f"{read.name} ({read.id}) is already a peer of {settings.name}"
     )
     document = {"peer": read.id, "added": is_new, "fingerprint": words}
-    say(
+    print_result(
         as_json,
         document,
         said,
@@ -175,11 +179,11 @@ def add_peer(
 
 def _certificate_in(path: Path) -> str:
     """Return only the certificates in a PEM file, which may also contain the private key."""
-    from tallystick.network.transport.tls import certificates_alone
+    from tallystick.network.transport.tls import extract_certificates
     from tallystick.node.config import text_of
 
     try:
-        return certificates_alone(text_of(path.read_bytes()).encode()).decode()
+        return extract_certificates(text_of(path.read_bytes()).encode()).decode()
     except ValueError:
         raise OperationalError(f"{path} does not contain a PEM certificate") from None
 

@@ -72,7 +72,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         said = json.loads(msgspec.json.encode(self))
         text = json.dumps(said, sort_keys=True, separators=(",", ":"))
-        return _spoken(sha256(text.encode()).hexdigest())
+        return _format_fingerprint(sha256(text.encode()).hexdigest())
 
     def founded(self) -> Genesis:
         """Parse, validate and return the invitation's genesis document."""
@@ -110,7 +110,7 @@ def check_card(card: Card, where: str) -> None:
     """
     if not is_name(card.name):
         raise OperationalError(f"{where}: the name contains non-printable characters, or a leading or trailing space")  # fmt: skip
-    check_place(card.host, card.port, where)
+    check_node_address(card.host, card.port, where)
     if (card.role == "member") != bool(card.host):
         raise OperationalError(
             f"{where}: a validator must have an address, and an observer must not"
@@ -121,7 +121,7 @@ def check_card(card: Card, where: str) -> None:
         raise OperationalError(f"{where}: the certificate cannot be read") from None
 
 
-def check_place(host: str, port: int, where: str) -> None:
+def check_node_address(host: str, port: int, where: str) -> None:
     """Raise `OperationalError` unless host and port are both valid or both empty."""
     if bool(host) != bool(port) or (host and not (is_address(host) or _HOST.fullmatch(host))):
         raise OperationalError(
@@ -142,10 +142,10 @@ def fingerprint(card: Card) -> str:
     """Return the fingerprint that operators compare by phone: the first half of the TLS key hash,
     in groups of four digits.
     """
-    return _spoken(card.key_hash)
+    return _format_fingerprint(card.key_hash)
 
 
-def _spoken(hash_: str) -> str:
+def _format_fingerprint(hash_: str) -> str:
     half = hash_[:32]
     return " ".join(half[at : at + 4] for at in range(0, len(half), 4))
 

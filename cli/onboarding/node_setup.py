@@ -62,7 +62,7 @@ key = {key}
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class NewNodeSettings:
     """The operator's settings for a new node."""
 
     id: int
@@ -80,7 +80,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class PreparedNode:
     """A newly prepared node, and the descriptor to send to the other banks."""
 
     config: Path
@@ -93,7 +93,7 @@ class Made:
         return chain_of(genesis_hash(self.genesis))
 
 
-def prepare(invitation: Invitation, wanted: Wanted) -> Made:
+def prepare(invitation: Invitation, wanted: NewNodeSettings) -> PreparedNode:
     """Create the new node's files in directories that must be empty or absent. May raise
     `OperationalError` or `OSError`.
     """
@@ -108,7 +108,7 @@ def prepare(invitation: Invitation, wanted: Wanted) -> Made:
                 half_made.callback(_empty, folder)
             else:
                 half_made.callback(shutil.rmtree, folder, ignore_errors=True)
-        made = _written(invitation, wanted, genesis)
+        made = _write_node_files(invitation, wanted, genesis)
         half_made.pop_all()
     return made
 
@@ -123,7 +123,9 @@ def _empty(folder: Path) -> None:
                 path.unlink()
 
 
-def _written(invitation: Invitation, wanted: Wanted, genesis: Genesis) -> Made:
+def _write_node_files(
+    invitation: Invitation, wanted: NewNodeSettings, genesis: Genesis
+) -> PreparedNode:
     wanted.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
     wanted.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
     joining = _make_keys(wanted)
@@ -148,7 +150,7 @@ def _written(invitation: Invitation, wanted: Wanted, genesis: Genesis) -> Made:
         text += peer_table(peer, write_certificate(peer, wanted.configuration))
     config = wanted.configuration / "node.toml"
     write_output(config, text.encode())
-    return Made(config, card, card_file, genesis)
+    return PreparedNode(config, card, card_file, genesis)
 
 
 def write_certificate(peer: Card, configuration: Path) -> str:
@@ -176,7 +178,7 @@ def toml(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
-def _check_free(genesis: Genesis, invitation: Invitation, wanted: Wanted) -> None:
+def _check_free(genesis: Genesis, invitation: Invitation, wanted: NewNodeSettings) -> None:
     """Raise `OperationalError` if the id is in use, the name or bank is invalid, or a peer's key
     contradicts the genesis document.
     """
@@ -206,7 +208,7 @@ def _free(taken: set[int], like: int) -> int:
     return next(each for each in range(OBSERVER_ID_MIN if like >= OBSERVER_ID_MIN else 0, 2**16) if each not in taken)  # fmt: skip
 
 
-def _make_keys(wanted: Wanted) -> str:
+def _make_keys(wanted: NewNodeSettings) -> str:
     """Generate the node's keys, and return the `--joining` value for the governor, or "" for an
     observer.
     """
@@ -222,7 +224,7 @@ def _make_keys(wanted: Wanted) -> str:
     return joining
 
 
-def _configuration(wanted: Wanted, has_jwks: bool) -> str:
+def _configuration(wanted: NewNodeSettings, has_jwks: bool) -> str:
     keys, is_member = wanted.data / "keys", wanted.id < OBSERVER_ID_MIN
     text = _NODE.format(
         role=toml("member" if is_member else "observer"),

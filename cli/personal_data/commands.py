@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books import Config, Json, books_need
+from tallystick.cli.books import Config, Json, books_install_hint
 from tallystick.cli.books_session import CommandError, erased_ids, run_with_books
-from tallystick.cli.output import say
+from tallystick.cli.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -43,7 +43,7 @@ def _installed() -> None:
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
-        typer.echo(books_need(), err=True)
+        typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1) from None
 
 
@@ -55,10 +55,10 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
     from tallystick.services.books.erasure import known_about
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
-        known = await known_about(books, KINDS, await _one(books, person))
+        known = await known_about(books, KINDS, await _find_person(books, person))
         today = datetime.now(UTC).date()
         document = document_of(known, settings.keep_years, today)
-        say(as_json, document, *lines_of(known, settings.keep_years, today))
+        print_result(as_json, document, *lines_of(known, settings.keep_years, today))
 
     run_with_books(config, as_json, work)
 
@@ -79,7 +79,7 @@ def export(
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        known = await known_about(books, KINDS, await _one(books, person))
+        known = await known_about(books, KINDS, await _find_person(books, person))
         document = document_of(known, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
             lines = await payments_of(books, bytes.fromhex(account["account"]))
@@ -87,7 +87,7 @@ def export(
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
         done: dict[str, object] = {"file": str(output), "bytes": len(content)}
-        say(
+        print_result(
             as_json,
             done,
             f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
@@ -141,7 +141,7 @@ def erase(
         )
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
-        found = await _one(books, person)
+        found = await _find_person(books, person)
         if certificate is None:
             books.keys.hold(found, hold, time.time_ns() // 1_000_000)
             said = (
@@ -149,7 +149,7 @@ def erase(
                 if hold
                 else "the legal hold has been lifted"
             )
-            say(as_json, {"legal_hold": hold or None}, said)
+            print_result(as_json, {"legal_hold": hold or None}, said)
             return
         await _erase(books, settings, found, certificate, request, yes, as_json)
 
@@ -176,7 +176,7 @@ def separate(
     from tallystick.services.personal_data.identifiers import NAME, marks_typed
 
     async def work(books: "Books", _: "BooksConfig") -> None:
-        people = {await _one(books, each) for each in identifiers}
+        people = {await _find_person(books, each) for each in identifiers}
         ids, marks = books.keys.same(min(people))
         unique = {mark for mark in marks if not mark.startswith(NAME)}
         leaving = [unique.intersection(marks_typed(each)) for each in identifiers]
@@ -189,7 +189,7 @@ def separate(
         sides = min(unique.difference(*leaving)), min(leaving[0])
         kept, split = (list(books.keys.same(books.keys.person(each))[1]) for each in sides)
         lines = f"one person: {', '.join(kept)}", f"the other: {', '.join(split)}"
-        say(as_json, {"remaining": kept, "separated": split}, *lines)
+        print_result(as_json, {"remaining": kept, "separated": split}, *lines)
 
     run_with_books(config, as_json, work)
 
@@ -219,7 +219,7 @@ def repair(
         done = await key_reconciliation.repair(books, KINDS, discard_unreadable=discard_unreadable)
         if done.remaining:
             raise CommandError("REPAIR_INCOMPLETE", *done.remaining)
-        say(
+        print_result(
             as_json,
             {"records": done.records, "keys": done.keys},
             f"The store and the key database match. Records deleted: {done.records:,}."
@@ -238,7 +238,7 @@ async def _erase(
     yes: bool,
     as_json: bool,
 ) -> None:
-    from tallystick.cli.personal_data.report import OUTSIDE, lines_of
+    from tallystick.cli.personal_data.report import NOT_ERASABLE, lines_of
     from tallystick.cli.record_kinds import KINDS
     from tallystick.network.wire.genesis import genesis_hash
     from tallystick.services.books import erasure
@@ -276,9 +276,9 @@ async def _erase(
         "certificate": str(file),
         "records": gone,
         "namesakes": namesakes,
-        "not_reached": list(OUTSIDE),
+        "not_reached": list(NOT_ERASABLE),
     }
-    say(
+    print_result(
         as_json,
         document,
         f"erased: {sum(gone.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
@@ -289,7 +289,7 @@ async def _erase(
             for each in namesakes
         ),
         "not covered by this erasure:",
-        *(f"  {each}" for each in OUTSIDE),
+        *(f"  {each}" for each in NOT_ERASABLE),
     )
 
 
@@ -319,9 +319,9 @@ def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
     return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
 
 
-async def _one(books: "Books", text: str) -> "PersonId":
+async def _find_person(books: "Books", text: str) -> "PersonId":
     """Return the only person whom `text` identifies, after applying directory corrections."""
-    from tallystick.cli.personal_data.report import several
+    from tallystick.cli.personal_data.report import ambiguous_person_message
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books.person_separation import apply_corrections
 
@@ -336,5 +336,5 @@ async def _one(books: "Books", text: str) -> "PersonId":
         )
     if len(found) > 1:
         marks = [books.keys.same(each)[1] for each in found]
-        raise CommandError("AMBIGUOUS", several(marks, text))
+        raise CommandError("AMBIGUOUS", ambiguous_person_message(marks, text))
     return found[0]

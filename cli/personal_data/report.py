@@ -10,7 +10,7 @@ from tallystick.services.books.queries.rejection_advice import money
 from tallystick.services.books.view_models import Line
 from tallystick.services.personal_data.retention import kept_until
 
-OUTSIDE: Final = (
+NOT_ERASABLE: Final = (
     "payments on the ledger: amounts between account numbers, without names",
     "files that users saved: statements, exports, printed pages",
     (
@@ -50,7 +50,7 @@ def document_of(known: Known, keep_years: int, today: date) -> dict[str, Any]:
         "kept_until": None if last_ms is None else str(kept_until(last_ms, keep_years)),
         "may_be_erased": not known.obstacles(keep_years, today),
         "why_not": known.obstacles(keep_years, today),
-        "not_reached": list(OUTSIDE),
+        "not_reached": list(NOT_ERASABLE),
     }
 
 
@@ -88,7 +88,7 @@ def payment_document(line: Line) -> dict[str, Any]:
     }
 
 
-def several(found: Sequence[Sequence[str]], text: str) -> str:
+def ambiguous_person_message(found: Sequence[Sequence[str]], text: str) -> str:
     """Return the error message for a search that matches several people."""
     each = "\n".join(f"  {', '.join(marks)}" for marks in found[:SHOWN_MAX])
     return (

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from sqlalchemy import select
 
-from tallystick.cli.rules.history_sources import Named, PlayedHistory
+from tallystick.cli.rules.history_sources import PaymentKey, ReplayHistory
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.certified_block import Block
@@ -16,7 +16,7 @@ from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.store import payment_references as references
 
 
-class BooksHistory(PlayedHistory):
+class BooksHistory(ReplayHistory):
     """Replay history backed by the books database: all blocks since genesis, with payment
     references.
     """
@@ -45,7 +45,7 @@ class BooksHistory(PlayedHistory):
         )
         return {row.account: row.tier for row in rows}
 
-    def references(self, payments: Iterable[Named]) -> Mapping[Named, str]:
+    def references(self, payments: Iterable[PaymentKey]) -> Mapping[PaymentKey, str]:
         connection, vault = self._look.connection, self._look.vault
         if references.are_plain(connection):
             return references.plain_of(connection, payments)

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from tallystick.cli.rules.limit_simulation import Trial
+from tallystick.cli.rules.limit_simulation import LimitsReplayResult
 from tallystick.common.install_hint import pip_install
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.errors import OperationalError
@@ -30,7 +30,7 @@ NAMES: Final = {
 NEEDS: Final = f"--chart requires Pillow, which is not installed: {pip_install('charts')}"
 
 
-def draw(trial: Trial, file: Path) -> None:
+def draw(trial: LimitsReplayResult, file: Path) -> None:
     """Write the chart as a PNG file. Raise `OperationalError` if Pillow is not installed."""
     try:
         from PIL import Image, ImageDraw, ImageFont
@@ -58,7 +58,7 @@ def draw(trial: Trial, file: Path) -> None:
     image.save(file, "PNG")
 
 
-def _bars(pen: "ImageDraw", trial: Trial) -> None:
+def _bars(pen: "ImageDraw", trial: LimitsReplayResult) -> None:
     """Draw one stacked bar per time interval, with refused payments below allowed ones."""
     floor, most = HEIGHT - BOTTOM, max(_heights(trial).values(), default=1)
     pen.line((LEFT, floor, WIDTH - RIGHT, floor), LINE, 2)
@@ -73,11 +73,11 @@ def _bars(pen: "ImageDraw", trial: Trial) -> None:
             pen.rectangle((left + 2, min(ends[0], ends[1] - 1), left + wide - 2, ends[1]), colour)
 
 
-def _heights(trial: Trial) -> Counter[int]:
+def _heights(trial: LimitsReplayResult) -> Counter[int]:
     return _by_bar(trial, Verdict.REFUSED) + _by_bar(trial, Verdict.PASSES)
 
 
-def _by_bar(trial: Trial, verdict: Verdict) -> Counter[int]:
+def _by_bar(trial: LimitsReplayResult, verdict: Verdict) -> Counter[int]:
     first = trial.began_ms // 60_000
     minutes = trial.ended_ms // 60_000 - first + 1
     bars: Counter[int] = Counter()

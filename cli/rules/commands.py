@@ -9,8 +9,8 @@ from typing import Annotated, Any, TypeVar
 
 import typer
 
-from tallystick.cli.books import books_need
-from tallystick.cli.output import fail, say, words_of
+from tallystick.cli.books import books_install_hint
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
 
@@ -53,11 +53,11 @@ def replay(
     allowed.
     """
     from tallystick.cli.rules.chart import draw
-    from tallystick.cli.rules.history_sources import PlayedHistory
+    from tallystick.cli.rules.history_sources import ReplayHistory
     from tallystick.cli.rules.limit_simulation import replay as play
     from tallystick.cli.rules.report import document_of, lines_of
 
-    def work(history: PlayedHistory) -> tuple[dict[str, Any], list[str]]:
+    def work(history: ReplayHistory) -> tuple[dict[str, Any], list[str]]:
         limits = _limits(file, history)
         if from_height > history.height:
             raise OperationalError(
@@ -77,12 +77,12 @@ def replay(
             check_writable(chart)
         document, lines = _in_books(books, work) if books is not None else _in_ledger(config, work)
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     except Refused as refused:
         fail(as_json, f"{file}: {refused.detail}")
     if chart is not None:
         lines.append(f"chart written to {chart}")
-    say(as_json, document, *lines)
+    print_result(as_json, document, *lines)
 
 
 def _limits(file: Path, history: Any) -> Any:
@@ -108,7 +108,7 @@ def _in_books(config: Path, work: Callable[[Any], T]) -> T:
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
-        raise OperationalError(books_need()) from None
+        raise OperationalError(books_install_hint()) from None
     from tallystick.cli.rules.books_history import BooksHistory
     from tallystick.services.books.config import load_config
     from tallystick.services.books.processes import open_books
@@ -130,10 +130,10 @@ def _in_books(config: Path, work: Callable[[Any], T]) -> T:
 
 
 def _in_ledger(config: Path | None, work: Callable[[Any], T]) -> T:
-    from tallystick.cli.ledger.ledger_source import opened, place_of
+    from tallystick.cli.ledger.ledger_source import locate_ledger, opened
     from tallystick.cli.rules.history_sources import LedgerHistory
     from tallystick.node.core.ledger.ledger import Ledger
 
-    place = place_of(None, config, None)
+    place = locate_ledger(None, config, None)
     with opened(place) as (store, _):
         return work(LedgerHistory(Ledger(place.genesis, store)))

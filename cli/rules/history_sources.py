@@ -12,11 +12,11 @@ from tallystick.network.wire.ids import Link
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.services.books.certified_block import Block
 
-Named = tuple[bytes, bytes]
+PaymentKey = tuple[bytes, bytes]
 """A payment's account and id."""
 
 
-class PlayedHistory(ABC):
+class ReplayHistory(ABC):
     """Interface to the certified blocks and account tiers that a rules replay reads."""
 
     genesis: Genesis
@@ -37,7 +37,7 @@ class PlayedHistory(ABC):
     def tier(self, account: bytes) -> int:
         """Return the account's current tier."""
 
-    def references(self, payments: Iterable[Named]) -> Mapping[Named, str]:
+    def references(self, payments: Iterable[PaymentKey]) -> Mapping[PaymentKey, str]:
         """Return the references that the payers' banks recorded for these payments, where
         available.
         """
@@ -57,7 +57,7 @@ class PlayedHistory(ABC):
         return low
 
 
-class LedgerHistory(PlayedHistory):
+class LedgerHistory(ReplayHistory):
     """Replay history backed by a stopped node's ledger, limited to blocks that have not been
     pruned.
     """

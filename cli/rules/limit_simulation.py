@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from tallystick.cli.rules.history_sources import PlayedHistory
+from tallystick.cli.rules.history_sources import ReplayHistory
 from tallystick.contracts.aml.active_limits import rules_of
 from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS
 from tallystick.contracts.aml.rules.fraud_score import R28
-from tallystick.contracts.aml.what_if import Verdict, WhatIf
+from tallystick.contracts.aml.what_if import LimitSimulation, Verdict
 from tallystick.network.proofs.governance_records import Limit, latest
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -50,7 +50,7 @@ class Totals:
 
 
 @dataclass(slots=True)
-class Trial:
+class LimitsReplayResult:
     """The result of a rules replay."""
 
     first: int
@@ -71,7 +71,7 @@ class Trial:
         return sum(self.minutes[verdict].values())
 
 
-def replay(history: PlayedHistory, limits: Sequence[NewLimit], first: int) -> Trial:
+def replay(history: ReplayHistory, limits: Sequence[NewLimit], first: int) -> LimitsReplayResult:
     """Replay the payments from block `first` onwards, with `limits` replacing the current ones.
 
     Payments from the preceding 25 hours count towards the rolling totals, so they are replayed too
@@ -84,8 +84,10 @@ def replay(history: PlayedHistory, limits: Sequence[NewLimit], first: int) -> Tr
         )
     rules = rules_of(_with(latest(history.limits()), limits).values())
     tried = {(limit.asset, limit.tier) for limit in limits}
-    what_if = WhatIf(rules, tried, history.tier)
-    trial = Trial(first, history.height, totals={key: Totals() for key in sorted(tried)})
+    what_if = LimitSimulation(rules, tried, history.tier)
+    trial = LimitsReplayResult(
+        first, history.height, totals={key: Totals() for key in sorted(tried)}
+    )
     trial.began_ms = trial.ended_ms = history.time_ms(first)
     begin = history.height_at(trial.began_ms - BUCKETS * BUCKET_MS)
     for block in history.blocks(begin):
@@ -122,7 +124,7 @@ def _with(
 
 
 def _count(
-    trial: Trial,
+    trial: LimitsReplayResult,
     tier: int,
     verdict: Verdict,
     reason: RejectReason | None,

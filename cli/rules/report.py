@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from tallystick.cli.rules.history_sources import Named
-from tallystick.cli.rules.limit_simulation import Difference, Trial
+from tallystick.cli.rules.history_sources import PaymentKey
+from tallystick.cli.rules.limit_simulation import Difference, LimitsReplayResult
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.wire.genesis import Genesis
@@ -17,7 +17,10 @@ SAID: Final = {Verdict.REFUSED: "refused", Verdict.PASSES: "let through"}
 
 
 def document_of(
-    trial: Trial, limits: Sequence[NewLimit], genesis: Genesis, references: Mapping[Named, str]
+    trial: LimitsReplayResult,
+    limits: Sequence[NewLimit],
+    genesis: Genesis,
+    references: Mapping[PaymentKey, str],
 ) -> dict[str, Any]:
     """Return the result of a replay as a JSON document, with amounts as strings."""
     terms, names = Terms.of(genesis), Names(genesis)

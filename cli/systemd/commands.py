@@ -11,8 +11,8 @@ import typer
 
 from tallystick.cli.doctor.service_user import check_as
 from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import fail, say, show, words_of
-from tallystick.cli.systemd.installer import check_places, place
+from tallystick.cli.output import error_text, fail, print_result, show
+from tallystick.cli.systemd.installer import check_paths_visible, place
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
 
@@ -191,17 +191,17 @@ def _install(
             show("\n\n".join(text.rstrip() for text in texts))
             return
         for each in (service, *tasks):
-            check_places(each)
+            check_paths_visible(each)
         account, done = place(service, Path("/"))
         for task in tasks:
             done += place(task, Path("/"))[1]
         is_node = service.kind in ("node", "observer")
         faults = check_as(account.uid, account.gid, service.config).stops if is_node else ()
     except (OSError, OperationalError) as error:
-        fail(as_json, words_of(error))
+        fail(as_json, error_text(error))
     units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
     document = {"units": units, "done": list(done), "faults": list(faults)}
     lines = [*done, *(f"fix before starting: {each}" for each in faults)]
     start = f"systemctl enable --now {' '.join(units)}"
-    say(as_json, document, *lines, f"To start it now and at every boot: {start}")
+    print_result(as_json, document, *lines, f"To start it now and at every boot: {start}")
     raise typer.Exit(1 if faults else 0)

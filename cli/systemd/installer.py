@@ -39,7 +39,7 @@ class Account:
     gid: int
 
 
-def check_places(service: Service) -> None:
+def check_paths_visible(service: Service) -> None:
     """Raise `OperationalError` if a file that the service needs is in a directory that its sandbox
     hides.
     """
@@ -62,7 +62,7 @@ def place(service: Service, root: Path) -> tuple[Account, tuple[str, ...]]:
     _check_free(unit, service)
     account = _account(service.user, root)
     _check_folders(service, account)
-    given = list(_given(service, account))
+    given = list(_transfer_ownership(service, account))
     unit.parent.mkdir(parents=True, exist_ok=True)
     write_output(unit, service.text.encode())
     unit.chmod(0o644)
@@ -125,26 +125,26 @@ def _run(*command: str) -> None:
         raise OperationalError(f"{' '.join(command)}: {done.stderr.strip() or done.returncode}")
 
 
-def _given(service: Service, account: Account) -> Iterator[str]:
+def _transfer_ownership(service: Service, account: Account) -> Iterator[str]:
     """Make the user the owner of the service's writable paths, its keys and their private parent
     directories. Yield a description of each change.
     """
     for path in service.writable:
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
-        changed = [each for each in (path, *user_entries_below(path)) if _give(each, account)]
+        changed = [each for each in (path, *user_entries_below(path)) if _chown(each, account)]
         if changed:
             yield f"{path}: now owned by {account.name}"
     for path in service.private:
         if not path.exists():
             continue  # the configuration check reports it
-        if _give(path, account):
+        if _chown(path, account):
             yield f"{path}: now owned by {account.name}"
         if path.stat().st_mode & 0o077:
             path.chmod(0o600)
             yield f"{path}: now readable only by {account.name}"
     for folder in _closed_folders(service):
-        if _give(folder, account):
+        if _chown(folder, account):
             yield f"{folder}: now owned by {account.name}"
 
 
@@ -171,7 +171,7 @@ def _check_folders(service: Service, account: Account) -> None:
                 )
 
 
-def _give(path: Path, account: Account) -> bool:
+def _chown(path: Path, account: Account) -> bool:
     """Make the user the owner of `path` without following symlinks, and return whether the owner
     changed.
     """

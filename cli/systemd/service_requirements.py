@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import tallystick
-from tallystick.cli.systemd.symlinks import followed
+from tallystick.cli.systemd.symlinks import resolve_safely
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
@@ -67,8 +67,8 @@ def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
         command=(*_runs(kind, config), *(["--join"] if join else [])),
         config=config,
         code=code(),
-        writable=tuple(followed(path) for path in written if path is not None),
-        private=tuple(followed(path) for path in keys if path is not None),
+        writable=tuple(resolve_safely(path) for path in written if path is not None),
+        private=tuple(resolve_safely(path) for path in keys if path is not None),
         ports=(settings.peer_port, settings.api_port),
         memory_mb=NODE_MEMORY_MB + VERIFIER_MEMORY_MB * processes,
         uses_token=any(source.startswith("pkcs11:") for source in settings.storage.sources),
@@ -77,13 +77,13 @@ def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
 
 def backup_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
     """Return a nightly task that backs up the running node and keeps the latest backups."""
-    command = ("ledger", "backup", "--keep", str(BACKUPS_KEPT), "--to", str(followed(folder)))
+    command = ("ledger", "backup", "--keep", str(BACKUPS_KEPT), "--to", str(resolve_safely(folder)))
     return _task(settings, node, token, folder, "backup", command, "daily")
 
 
 def tiles_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
     """Return a task that exports the history tiles for a web server every ten minutes."""
-    command = ("ledger", "export", "--tiles", str(followed(folder)))
+    command = ("ledger", "export", "--tiles", str(resolve_safely(folder)))
     return _task(settings, node, token, folder, "tiles", command, "*:0/10")
 
 
@@ -97,13 +97,13 @@ def _task(
     schedule: str,
 ) -> Service:
     """Return a scheduled task that queries the running node with a token."""
-    token = followed(token)
+    token = resolve_safely(token)
     return replace(
         node,
         unit=f"{node.unit}-{name}",
         description=f"Tallystick {name} of {settings.name}",
         command=(program(), *command, "--config", str(node.config), "--token", str(token)),
-        writable=(followed(folder),),
+        writable=(resolve_safely(folder),),
         private=(token,),
         ports=(),
         schedule=schedule,
@@ -122,7 +122,11 @@ def books_service(settings: BooksConfig, config: Path, name: str) -> Service:
         config=config,
         code=code(),
         writable=_written_by_books(settings, config),
-        private=(followed(settings.tls_key), followed(settings.token), *_secrets(settings)),
+        private=(
+            resolve_safely(settings.tls_key),
+            resolve_safely(settings.token),
+            *_secrets(settings),
+        ),
         ports=(settings.api_port,),
         memory_mb=BOOKS_MEMORY_MB,
         steps_back=True,
@@ -143,7 +147,7 @@ def web3_service(settings: BooksConfig, config: Path, name: str, host: str, port
         config=config,
         code=code(),
         writable=_written_by_books(settings, config),
-        private=(followed(settings.tls_key), *_secrets(settings)),
+        private=(resolve_safely(settings.tls_key), *_secrets(settings)),
         ports=(port,),
         memory_mb=BOOKS_MEMORY_MB,
     )
@@ -163,7 +167,7 @@ def relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
         config=config,
         code=code(),
         writable=_folder_of(load_books(books).database, books),
-        private=tuple(followed(path) for path in secrets if path is not None),
+        private=tuple(resolve_safely(path) for path in secrets if path is not None),
         ports=(int(port or 0),),
         memory_mb=BOOKS_MEMORY_MB,
         tells=False,
@@ -177,7 +181,7 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
     _, _, port = settings.listen.rpartition(":")
     secrets = settings.keystore, settings.password, settings.token, known.tls_key, known.token
     card = (settings.card_keys,) if settings.hand_over else ()
-    folders = (followed(settings.folder), *_written_by_books(known, books))
+    folders = (resolve_safely(settings.folder), *_written_by_books(known, books))
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="iso",
@@ -187,7 +191,7 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
         config=config,
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
-        private=tuple(followed(path) for path in (*secrets, *card)),
+        private=tuple(resolve_safely(path) for path in (*secrets, *card)),
         ports=(int(port or 0),),
         memory_mb=BOOKS_MEMORY_MB,
         tells=False,
@@ -202,8 +206,8 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
     if settings.books is None:
         raise OperationalError(f"`books` is not set in {config}, so there is no ledger to read")
     books = settings.books.resolve()
-    folders = followed(settings.state).parent, *_folder_of(load_books(books).database, books)
-    for kept in (config, followed(settings.models)):
+    folders = resolve_safely(settings.state).parent, *_folder_of(load_books(books).database, books)
+    for kept in (config, resolve_safely(settings.models)):
         for folder in folders:
             if kept.is_relative_to(folder) or folder.is_relative_to(kept):
                 raise OperationalError(
@@ -221,8 +225,8 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
         config=config,
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
-        private=tuple(followed(path) for path in secrets if path is not None),
-        readable=(followed(settings.models),),
+        private=tuple(resolve_safely(path) for path in secrets if path is not None),
+        readable=(resolve_safely(settings.models),),
         ports=(int(port),),
         memory_mb=FRAUD_MEMORY_MB,
         tells=False,
@@ -283,10 +287,10 @@ def _secrets(settings: BooksConfig) -> tuple[Path, ...]:
         listed = load_issuers(settings.issuers)
     except (OSError, ValueError) as error:
         raise OperationalError(str(error)) from None
-    return tuple(followed(each.people.secret) for each in listed if each.people is not None)
+    return tuple(resolve_safely(each.people.secret) for each in listed if each.people is not None)
 
 
 def _folder_of(url: str, config: Path) -> tuple[Path, ...]:
     """Return the directory of a SQLite database, or an empty tuple for a database server."""
     file = url.removeprefix("sqlite:///")
-    return () if file == url else (followed(config.parent / file).parent,)
+    return () if file == url else (resolve_safely(config.parent / file).parent,)

@@ -7,7 +7,7 @@ from tallystick.common.atomic_files import LINKS_MAX
 from tallystick.network.wire.errors import OperationalError
 
 
-def followed(path: Path) -> Path:
+def resolve_safely(path: Path) -> Path:
     """Return `path` with all symlinks resolved.
 
     When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could

@@ -29,7 +29,7 @@ Verify = Callable[[bytes, bytes, bytes], bool]
 
 
 @dataclass(slots=True)
-class Convictions:
+class EquivocationDetector:
     """Detects equivocation and caches the results for one epoch. Only the PBFT engine uses it."""
 
     chain: int
@@ -39,7 +39,7 @@ class Convictions:
     _looked_at: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
     """Maps each checked position to True if equivocation was proven there."""
 
-    def weigh(
+    def check_pair(
         self,
         signer: NodeId,
         key: bytes,

@@ -23,7 +23,7 @@ from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.engine_api import Anomaly, Crypto, Effect, Setup
 from tallystick.consensus.message_fields import EpochField, HeightField, RoundField, ViewField
 from tallystick.consensus.stall_status import Phase, missing, some_of
-from tallystick.network.proofs.equivocation import Kind, Said, about_block, statement_bytes
+from tallystick.network.proofs.equivocation import Kind, Said, block_statement, statement_bytes
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import NodeId
@@ -77,7 +77,7 @@ class SignedStatementsReply(
 
 
 @dataclass(slots=True)
-class Asking:
+class RollbackCheck:
     """The state of one rollback check, including which peers have replied."""
 
     needed: int
@@ -99,15 +99,15 @@ class Asking:
         return Phase.ROLLBACK_CHECK, awaited, needed, what
 
 
-class Asker(Protocol):
+class RollbackCheckHost(Protocol):
     """The part of an engine's state that the rollback check uses."""
 
     setup: Setup
     crypto: Crypto
     guard: Guard
-    asking: Asking | None
+    asking: RollbackCheck | None
     """The check in progress, or None. The engine must not sign anything while this is set."""
-    asked: Asking | None
+    asked: RollbackCheck | None
     """The completed check, kept so that late replies are still verified."""
     connected: set[NodeId]
     alarm: str | None
@@ -121,15 +121,15 @@ class Asker(Protocol):
     def trace(self, name: str, **facts: object) -> None: ...
 
 
-def begin(state: Asker, quorum: int, record: bytes | None, now_ms: int) -> None:
+def begin(state: RollbackCheckHost, quorum: int, record: bytes | None, now_ms: int) -> None:
     """Start the rollback check, unless this validator is a quorum by itself. `record` is the
     guard's record as read at startup.
     """
     if quorum > 1:
-        state.asking = Asking(quorum - 1, Guard(state.setup.epoch, record), now_ms)
+        state.asking = RollbackCheck(quorum - 1, Guard(state.setup.epoch, record), now_ms)
 
 
-def ask(state: Asker, peer: NodeId) -> None:
+def ask(state: RollbackCheckHost, peer: NodeId) -> None:
     """Send the rollback check request to `peer`, unless it has already replied. Called as soon as
     the peer connects.
     """
@@ -138,7 +138,7 @@ def ask(state: Asker, peer: NodeId) -> None:
         state.send(SignedStatementsRequest(state.setup.epoch, asking.round), peer)
 
 
-def ask_again(state: Asker) -> None:
+def ask_again(state: RollbackCheckHost) -> None:
     """Resend the rollback check request to every connected peer that has not replied, in case it
     was lost.
     """
@@ -146,7 +146,9 @@ def ask_again(state: Asker) -> None:
         ask(state, peer)
 
 
-def on_show(state: Asker, sender: NodeId, shown: SignedStatementsReply) -> bool:
+def on_statements_reply(
+    state: RollbackCheckHost, sender: NodeId, shown: SignedStatementsReply
+) -> bool:
     """Verify a peer's reply to the rollback check. Return True if it completes the check, so that
     the engine may now sign.
     """
@@ -157,7 +159,7 @@ def on_show(state: Asker, sender: NodeId, shown: SignedStatementsReply) -> bool:
         return False
     if asking is state.asked:
         asking.answered.add(sender)  # verify only one late reply per peer
-    if not all(is_genuine(state, state.setup.me, each) for each in shown.statements):
+    if not all(has_valid_signature(state, state.setup.me, each) for each in shown.statements):
         state.trace("forged-statement", sender=sender)
         return False
     for each in shown.statements:
@@ -173,7 +175,7 @@ def on_show(state: Asker, sender: NodeId, shown: SignedStatementsReply) -> bool:
     return True
 
 
-def _halt(state: Asker, sender: NodeId, above: Statement) -> None:
+def _halt(state: RollbackCheckHost, sender: NodeId, above: Statement) -> None:
     """Halt the engine and raise an alert that tells the operator how to recover."""
     kind = Kind(above.kind).name.replace("_", "-")
     at = f" at height {above.height}" if above.height else ""
@@ -199,11 +201,13 @@ def knows(guard: Guard, epoch: int, each: Statement) -> bool:
     if each.kind == Kind.VIEW_CHANGE:
         shown = said.certificate_view, said.certificate_height, said.link
         phase = said.certificate_phase
-        link = shown_digest(phase, epoch, *shown) if phase else bytes(32)
+        link = certificate_content_digest(phase, epoch, *shown) if phase else bytes(32)
     return guard.remembers(each.kind, each.view, each.height, link)
 
 
-def shown_digest(phase: int, epoch: int, view: int, height: int, link: bytes) -> bytes:
+def certificate_content_digest(
+    phase: int, epoch: int, view: int, height: int, link: bytes
+) -> bytes:
     """Return a 32-byte digest of a certificate's contents, excluding its signatures. The guard
     identifies a view change by this digest.
     """
@@ -217,7 +221,10 @@ def shown_digest(phase: int, epoch: int, view: int, height: int, link: bytes) ->
 
 
 def answer(
-    state: Asker, sender: NodeId, asked: SignedStatementsRequest, statements: tuple[Statement, ...]
+    state: RollbackCheckHost,
+    sender: NodeId,
+    asked: SignedStatementsRequest,
+    statements: tuple[Statement, ...],
 ) -> None:
     """Reply to a peer's rollback check with the statements that we have seen from its key.
 
@@ -228,7 +235,7 @@ def answer(
     ask(state, sender)
 
 
-def is_genuine(state: Asker, signer: NodeId, each: Statement) -> bool:
+def has_valid_signature(state: RollbackCheckHost, signer: NodeId, each: Statement) -> bool:
     """Return True if the statement has a valid signature by `signer`."""
     setup = state.setup
     place = setup.chain, setup.lane, setup.epoch, each.view
@@ -245,7 +252,7 @@ def voted_in(certificates: Iterable[Certificate | None], signer: NodeId) -> list
             kind_of(shown.phase),
             shown.view,
             shown.height,
-            about_block(shown.link, shown.parent_link, vote.signature),
+            block_statement(shown.link, shown.parent_link, vote.signature),
         )
         for shown in certificates
         if shown is not None

@@ -150,7 +150,7 @@ class Pbft:
                 if len(state.connected) + 1 == state.quorum:
                     state.synchronizer.reconnected(now_ms)
                 rollback_detection.ask(state, peer)
-                view_change.tell_standing(state, peer)
+                view_change.send_status(state, peer)
             case PeerDown(peer):
                 state.connected.discard(peer)
                 if state.active and peer == state.leader:
@@ -162,7 +162,7 @@ class Pbft:
             case CensorshipDetected(view, bank):
                 if state.active and view == state.view and state.reaches_quorum:
                     state.trace("unfair", view=view, bank=bank)
-                    view_change.leave(state, View(view + 1), now_ms)
+                    view_change.start_view_change(state, View(view + 1), now_ms)
             case Tick():
                 pass
             case _:
@@ -204,7 +204,7 @@ class Pbft:
                         return False
                     normal_case.on_commit_certificate(state, certificate, now_ms)
             case StatusReport():
-                view_change.on_standing(state, sender, said, now_ms)
+                view_change.on_status(state, sender, said, now_ms)
             case BlockRequest(link):
                 block = state.blocks.get(link)
                 if block is not None:
@@ -220,8 +220,8 @@ class Pbft:
             case SignedStatementsRequest():
                 signed_votes.on_ask(state, sender, said, now_ms)
             case SignedStatementsReply():
-                if rollback_detection.on_show(state, sender, said):
-                    view_change.peers_were_asked(state, now_ms)
+                if rollback_detection.on_statements_reply(state, sender, said):
+                    view_change.on_rollback_check_done(state, now_ms)
             case _:
                 assert_never(said)
         return True
@@ -249,15 +249,15 @@ class Pbft:
             self._leave_first = False
             gone_on = state.high is not None and state.high.view > state.view
             if state.view == self._began_in and not gone_on:
-                view_change.leave(state, View(state.view + 1), now_ms)
+                view_change.start_view_change(state, View(state.view + 1), now_ms)
         elif state.reaches_quorum and state.synchronizer.expired(now_ms):
             state.synchronizer.failed += 1
-            view_change.leave(state, View(state.view + 1), now_ms)
+            view_change.start_view_change(state, View(state.view + 1), now_ms)
         if now_ms >= state.resend_at_ms:
             if state.resend_at_ms:
                 rollback_detection.ask_again(state)
             if state.resend_at_ms and self._stuck(now_ms):
-                view_change.tell_standing(state)
+                view_change.send_status(state)
             state.resend_at_ms = now_ms + state.synchronizer.resend_ms
 
     def _stuck(self, now_ms: int) -> bool:

@@ -26,9 +26,9 @@ from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
     Said,
-    about_block,
-    about_changes,
-    about_view,
+    block_statement,
+    new_view_statement,
+    view_change_statement,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Height, Link, NodeId, View
@@ -54,42 +54,42 @@ def _accuse(
     key = state.setup.vote_keys.get(signer)
     if key is None or signer == state.setup.me:
         return False
-    found = state.convictions.weigh(signer, key, kind, view, height, pair)
+    found = state.convictions.check_pair(signer, key, kind, view, height, pair)
     if found is not None:
         state.out.append(ReportEvidence(found))
         state.trace("convicted", sender=signer, kind=kind.name, view=view, height=height)
     return state.convictions.convicted(signer, kind, view, height)
 
 
-def two_votes(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> None:
+def report_double_vote(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> None:
     """Report a validator that voted for two different blocks.
 
     It sent both votes itself, so an invalid signature is its own error and is traced as such.
     """
     kind = Kind.PREPARE if later.phase == Phase.PREPARE else Kind.COMMIT
     pair = (
-        about_block(earlier.link, earlier.parent_link, earlier.signature),
-        about_block(later.link, later.parent_link, later.signature),
+        block_statement(earlier.link, earlier.parent_link, earlier.signature),
+        block_statement(later.link, later.parent_link, later.signature),
     )
     if not _accuse(state, sender, kind, later.view, later.height, pair) and sender != state.setup.me:  # fmt: skip
         state.trace("forged-vote", sender=sender)
 
 
-def two_proposals(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
+def report_double_proposal(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
     """Report a leader that proposed two different blocks at the same height."""
     known = state.blocks.get(state.proposals[height])
     signature = state.proposal_signatures.get(height)
     if known is None or signature is None:
         return
     pair = (
-        about_block(known.link, known.parent_link, signature),
-        about_block(link, parent_link, later.signature),
+        block_statement(known.link, known.parent_link, signature),
+        block_statement(link, parent_link, later.signature),
     )
     if not _accuse(state, sender, Kind.PROPOSAL, later.view, height, pair):
         state.trace("forged-proposal", sender=sender)
 
 
-def view_changes(state: PbftState, change: ViewChange) -> None:
+def report_double_view_change(state: PbftState, change: ViewChange) -> None:
     """Report the signer of a view change if it sent us a different one for the same view."""
     known = state.changes.get(change.signer)
     if known is None or known.view != change.view:
@@ -103,11 +103,11 @@ def _shown(change: ViewChange) -> Said:
     """Convert a view change to the statement format used in evidence."""
     held = change.certificate
     if held is None:
-        return about_view(0, 0, 0, _NO_BLOCK, change.signature)
-    return about_view(held.phase, held.view, held.height, held.link, change.signature)
+        return view_change_statement(0, 0, 0, _NO_BLOCK, change.signature)
+    return view_change_statement(held.phase, held.view, held.height, held.link, change.signature)
 
 
-def two_new_views(state: PbftState, sender: NodeId, later: NewView) -> None:
+def report_double_new_view(state: PbftState, sender: NodeId, later: NewView) -> None:
     """Report the current leader if it sent a second NEW-VIEW message for this view with different
     view changes.
     """
@@ -117,12 +117,12 @@ def two_new_views(state: PbftState, sender: NodeId, later: NewView) -> None:
         return
     digests = changes_digest(known.changes), changes_digest(later.changes)
     if digests[0] != digests[1]:
-        pair = about_changes(digests[0], known.signature), about_changes(digests[1], later.signature)  # fmt: skip
+        pair = new_view_statement(digests[0], known.signature), new_view_statement(digests[1], later.signature)  # fmt: skip
         if not _accuse(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
             state.trace("forged-new-view", sender=sender, view=later.view)
 
 
-def signers_of(state: PbftState, certificate: Certificate) -> None:
+def report_conflicting_signers(state: PbftState, certificate: Certificate) -> None:
     """Report every signer of a verified certificate that sent us a vote for a different block."""
     phase = Phase(certificate.phase)
     ballots = state.ballots.get((certificate.view, certificate.height, phase))
@@ -133,7 +133,7 @@ def signers_of(state: PbftState, certificate: Certificate) -> None:
         known = ballots.get(vote.signer)
         if known is not None and known.link != certificate.link:
             pair = (
-                about_block(known.link, known.parent_link, known.signature),
-                about_block(certificate.link, certificate.parent_link, vote.signature),
+                block_statement(known.link, known.parent_link, known.signature),
+                block_statement(certificate.link, certificate.parent_link, vote.signature),
             )
             _accuse(state, vote.signer, kind, certificate.view, certificate.height, pair)

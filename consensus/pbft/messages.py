@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
-    shown_digest,
+    certificate_content_digest,
 )
 from tallystick.consensus.message_fields import (
     Data,
@@ -178,7 +178,7 @@ def certificate_digest(certificate: Certificate | None) -> bytes:
     """Return a 32-byte digest of a certificate's contents, excluding its signatures."""
     if certificate is None:
         return bytes(32)
-    return shown_digest(certificate.phase, certificate.epoch, certificate.view, certificate.height, certificate.link)  # fmt: skip
+    return certificate_content_digest(certificate.phase, certificate.epoch, certificate.view, certificate.height, certificate.link)  # fmt: skip
 
 
 def changes_digest(changes: tuple[ViewChange, ...]) -> bytes:

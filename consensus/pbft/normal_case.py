@@ -170,7 +170,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     if known is not None:  # section 4.2: accept only one PRE-PREPARE per view and sequence number
         if known != block.link:
             state.trace("equivocation", sender=sender, height=block.height)
-            equivocation.two_proposals(
+            equivocation.report_double_proposal(
                 state, sender, proposal, block.height, block.link, block.parent_link
             )
         return None
@@ -183,7 +183,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
         return state.trace("forged-proposal", sender=sender)
     state.proposals[block.height] = block.link
     state.proposal_signatures[block.height] = proposal.signature
-    signed_votes.proposed(state, sender, proposal, block)
+    signed_votes.record_proposal(state, sender, proposal, block)
     state.blocks.setdefault(block.link, block)
     return None
 
@@ -299,7 +299,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     """
     phase, view, height = vote.phase, vote.view, vote.height
     if sender != state.setup.me:
-        signed_votes.voted(state, sender, vote)
+        signed_votes.record_vote(state, sender, vote)
     elif phase is Phase.PREPARE:
         state.prepared_in = view
     if vote.epoch != state.setup.epoch or view > state.view + VIEWS_AHEAD_MAX:
@@ -312,7 +312,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     earlier = ballots.setdefault(sender, vote)
     if earlier.link != vote.link:
         state.trace("double-vote", sender=sender, height=height)
-        equivocation.two_votes(state, sender, earlier, vote)
+        equivocation.report_double_vote(state, sender, earlier, vote)
     if len(ballots) < state.quorum:
         return False
     return height > state.final_height if phase is Phase.COMMIT else height not in state.prepared

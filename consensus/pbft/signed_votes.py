@@ -10,7 +10,7 @@ from tallystick.consensus.accountability import rollback_detection
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsRequest,
     Statement,
-    is_genuine,
+    has_valid_signature,
     kind_of,
     voted_in,
 )
@@ -20,9 +20,9 @@ from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
     Said,
-    about_block,
-    about_changes,
-    about_view,
+    block_statement,
+    new_view_statement,
+    view_change_statement,
 )
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
@@ -48,7 +48,7 @@ def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
         known += [_change(each) for each in state.new_view.changes if each.signer == signer]
     highest: dict[int, Statement] = {}
     for each in sorted(known, key=lambda each: (each.kind, each.view, each.height), reverse=True):
-        if each.kind not in highest and is_genuine(state, signer, each):
+        if each.kind not in highest and has_valid_signature(state, signer, each):
             highest[each.kind] = each
     return tuple(highest.values())
 
@@ -56,7 +56,7 @@ def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
 # -- Recording -------------------------------------------------------------------------------------
 
 
-def voted(state: PbftState, sender: NodeId, vote: Vote) -> None:
+def record_vote(state: PbftState, sender: NodeId, vote: Vote) -> None:
     """Record a vote if it is the sender's highest of its kind.
 
     Every vote passes through here, so the signature is verified only when a rollback check asks for
@@ -69,25 +69,25 @@ def voted(state: PbftState, sender: NodeId, vote: Vote) -> None:
         heard[kind] = vote
 
 
-def proposed(state: PbftState, sender: NodeId, proposal: Proposal, block: Block) -> None:
+def record_proposal(state: PbftState, sender: NodeId, proposal: Proposal, block: Block) -> None:
     """Record a proposal if it is the highest that we have seen from this leader."""
     if _news(state, sender, Kind.PROPOSAL, proposal.view, block.height):
-        said = about_block(block.link, block.parent_link, proposal.signature)
+        said = block_statement(block.link, block.parent_link, proposal.signature)
         _keep(state, sender, Kind.PROPOSAL, proposal.view, block.height, said)
 
 
-def left(state: PbftState, change: ViewChange) -> None:
+def record_view_change(state: PbftState, change: ViewChange) -> None:
     """Record a view change if it is the highest that we have seen from its signer."""
     if _news(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
         said = _change(change).said
         _keep(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT, said)
 
 
-def opened(state: PbftState, new_view: NewView) -> None:
+def record_new_view(state: PbftState, new_view: NewView) -> None:
     """Record a NEW-VIEW message if it is the highest that we have seen from its leader."""
     leader = state.leader_of(new_view.view)
     if _news(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
-        said = about_changes(changes_digest(new_view.changes), new_view.signature)
+        said = new_view_statement(changes_digest(new_view.changes), new_view.signature)
         _keep(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT, said)
 
 
@@ -109,14 +109,16 @@ def _keep(
 def _statement(heard: Vote | Statement) -> Statement:
     if isinstance(heard, Statement):
         return heard
-    said = about_block(heard.link, heard.parent_link, heard.signature)
+    said = block_statement(heard.link, heard.parent_link, heard.signature)
     return Statement(kind_of(heard.phase), heard.view, heard.height, said)
 
 
 def _change(change: ViewChange) -> Statement:
     shown = change.certificate
     if shown is None:
-        said = about_view(0, 0, 0, Link(bytes(32)), change.signature)
+        said = view_change_statement(0, 0, 0, Link(bytes(32)), change.signature)
     else:
-        said = about_view(shown.phase, shown.view, shown.height, shown.link, change.signature)
+        said = view_change_statement(
+            shown.phase, shown.view, shown.height, shown.link, change.signature
+        )
     return Statement(Kind.VIEW_CHANGE, change.view, NO_HEIGHT, said)

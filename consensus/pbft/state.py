@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from tallystick.consensus.accountability.double_sign_guard import Guard
-from tallystick.consensus.accountability.equivocation_evidence import Convictions
-from tallystick.consensus.accountability.rollback_detection import Asking, Statement
+from tallystick.consensus.accountability.equivocation_evidence import EquivocationDetector
+from tallystick.consensus.accountability.rollback_detection import RollbackCheck, Statement
 from tallystick.consensus.block_batching import Batching
 from tallystick.consensus.engine_api import (
     Block,
@@ -172,9 +172,9 @@ class PbftState:
     """For each of our read index rounds, the height that each validator reported."""
     heard_of: dict[NodeId, dict[Kind, Vote | Statement]] = field(init=False)
     """The highest statement of each kind received from each other validator in this epoch."""
-    asking: Asking | None = None
+    asking: RollbackCheck | None = None
     """The rollback check in progress, or None. Nothing is signed while this is set."""
-    asked: Asking | None = None
+    asked: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
     connected: set[NodeId] = field(default_factory=set)
     """The validators that we are connected to."""
@@ -185,7 +185,7 @@ class PbftState:
     resend_at_ms: int = 0
     out: list[Effect] = field(default_factory=list)
     """The effects produced so far for the current event."""
-    convictions: Convictions = field(init=False)
+    convictions: EquivocationDetector = field(init=False)
     members: tuple[NodeId, ...] = field(init=False)
     """The ids of this epoch's validators, ascending. Cached, like `quorum` and `faults`, because
     every event needs them.
@@ -199,7 +199,7 @@ class PbftState:
 
     def __post_init__(self) -> None:
         setup, verify = self.setup, self.crypto.verify
-        self.convictions = Convictions(setup.chain, setup.lane, setup.epoch, verify)
+        self.convictions = EquivocationDetector(setup.chain, setup.lane, setup.epoch, verify)
         self.members = tuple(sorted(setup.vote_keys))
         self.quorum = quorum_of(len(self.members))
         self.faults = faults_of(len(self.members))

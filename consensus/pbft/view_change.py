@@ -47,7 +47,7 @@ def tip_of(changes: Iterable[ViewChange]) -> Certificate | None:
 # -- Leaving a view --------------------------------------------------------------------------------
 
 
-def leave(state: PbftState, view: View, now_ms: int) -> None:
+def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
     """Start a view change to `view` and broadcast our highest certificate.
 
     If that certificate is from `view` or later, change to the view after the certificate's instead.
@@ -83,7 +83,7 @@ def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
     if to not in (None, state.leader_of(following)):
         return state.trace("transfer-refused", why="another member's turn", to=to)
     state.trace("transfer", view=state.view, to=state.leader_of(following))
-    return leave(state, following, now_ms)
+    return start_view_change(state, following, now_ms)
 
 
 def signed_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
@@ -110,7 +110,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     """
     if change.signer != sender or change.epoch != state.setup.epoch:
         return None
-    signed_votes.left(state, change)
+    signed_votes.record_view_change(state, change)
     if change.view < state.view:
         return None
     if change.view == state.view and state.active:
@@ -120,7 +120,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     known = state.changes.get(sender)
     if known is not None and known.view >= change.view:
         if known.view == change.view and known.signature != change.signature and state.may_check(sender, now_ms):  # fmt: skip
-            equivocation.view_changes(state, change)
+            equivocation.report_double_view_change(state, change)
         return None
     if sender != state.setup.me:
         if not state.may_check(sender, now_ms):
@@ -168,7 +168,7 @@ def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
         )
     except Refused:
         return False
-    equivocation.signers_of(state, certificate)
+    equivocation.report_conflicting_signers(state, certificate)
     return True
 
 
@@ -180,7 +180,7 @@ def _follow(state: PbftState, now_ms: int) -> None:
         (change.view for change in state.changes.values() if change.view > state.view), reverse=True
     )
     if len(ahead) > state.faults:
-        leave(state, ahead[state.faults], now_ms)
+        start_view_change(state, ahead[state.faults], now_ms)
 
 
 def _follow_its_leader(state: PbftState, change: ViewChange, now_ms: int) -> None:
@@ -191,7 +191,7 @@ def _follow_its_leader(state: PbftState, change: ViewChange, now_ms: int) -> Non
     """
     gave_up = change.signer == state.leader and change.view == state.view + 1
     if gave_up and state.active and state.reaches_quorum:
-        leave(state, change.view, now_ms)
+        start_view_change(state, change.view, now_ms)
 
 
 def _open(state: PbftState, now_ms: int) -> None:
@@ -220,7 +220,7 @@ def _open(state: PbftState, now_ms: int) -> None:
     message = new_view_message(setup.chain, setup.lane, setup.epoch, state.view, digest)
     new_view = NewView(setup.epoch, state.view, chosen, state.sign(message))
     state.send_after_sync(new_view)
-    enter(state, new_view, now_ms)
+    enter_view(state, new_view, now_ms)
     return None
 
 
@@ -236,11 +236,11 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
         return None
     if view == 0 or (view == state.view and state.active):
         if view and sender != state.setup.me and state.may_check(sender, now_ms):
-            equivocation.two_new_views(state, sender, new_view)
+            equivocation.report_double_new_view(state, sender, new_view)
         return None
     if sender != state.setup.me and not _justified(state, new_view):
         return state.trace("forged-new-view", sender=sender, view=view)
-    enter(state, new_view, now_ms)
+    enter_view(state, new_view, now_ms)
     return None
 
 
@@ -264,16 +264,16 @@ def _justified(state: PbftState, new_view: NewView) -> bool:
     if not all(_genuine(state, change) for change in new_view.changes):
         return False
     for change in new_view.changes:
-        equivocation.view_changes(state, change)
+        equivocation.report_double_view_change(state, change)
     return True
 
 
-def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
+def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     """Activate the new view at its tip and process any proposals that were buffered for it."""
     view, tip = new_view.view, tip_of(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
-    signed_votes.opened(state, new_view)
+    signed_votes.record_new_view(state, new_view)
     state.guard.join(view)
     state.tip = tip
     if tip is not None:
@@ -295,7 +295,7 @@ def enter(state: PbftState, new_view: NewView, now_ms: int) -> None:
         on_proposal(state, state.leader_of(view), proposal)
 
 
-def peers_were_asked(state: PbftState, now_ms: int) -> None:
+def on_rollback_check_done(state: PbftState, now_ms: int) -> None:
     """Resume after the rollback check completes: restart the timer and act on the view changes that
     arrived in the meantime.
     """
@@ -308,7 +308,7 @@ def peers_were_asked(state: PbftState, now_ms: int) -> None:
 # -- Status exchange and retransmission ------------------------------------------------------------
 
 
-def tell_standing(state: PbftState, to: NodeId | None = None) -> None:
+def send_status(state: PbftState, to: NodeId | None = None) -> None:
     """Send our view and height to one validator or to all, so that those who are ahead can help us
     catch up.
 
@@ -321,7 +321,7 @@ def tell_standing(state: PbftState, to: NodeId | None = None) -> None:
     ask_for_tip(state)
 
 
-def on_standing(state: PbftState, sender: NodeId, standing: StatusReport, now_ms: int) -> None:
+def on_status(state: PbftState, sender: NodeId, standing: StatusReport, now_ms: int) -> None:
     """If the sender of a status report is behind us, send what it is missing: a certificate, the
     NEW-VIEW message or our votes.
     """

@@ -25,7 +25,7 @@ from tallystick.consensus.raft.state import (
     KEPT_BELOW_FINAL,
     RaftState,
 )
-from tallystick.network.proofs.equivocation import Kind, about_block
+from tallystick.network.proofs.equivocation import Kind, block_statement
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, check_certificate
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Height, Link, NodeId, View
@@ -191,7 +191,7 @@ def held(state: RaftState, signer: NodeId) -> tuple[Statement, ...]:
     known = voted_in((state.final_certificate,), signer)
     heard = state.heard_of.get(signer)
     if heard is not None:
-        said = about_block(heard.link, heard.parent_link, heard.signature)
+        said = block_statement(heard.link, heard.parent_link, heard.signature)
         known.append(Statement(Kind.COMMIT, heard.term, heard.height, said))
     return tuple(sorted(known, key=lambda each: (each.view, each.height))[-1:])
 

@@ -241,7 +241,7 @@ class Raft:
             case SignedStatementsRequest():
                 countersignatures.on_statements_request(state, sender, said)
             case SignedStatementsReply():
-                if rollback_detection.on_show(state, sender, said):
+                if rollback_detection.on_statements_reply(state, sender, said):
                     self._dispatch_deferred(now_ms)
             case _:
                 assert_never(said)
@@ -300,7 +300,7 @@ class Raft:
         if now_ms >= state.beat_at_ms:
             state.beat_at_ms = now_ms + state.clock.heartbeat_ms
             rollback_detection.ask_again(state)
-            replication.beat(state, now_ms)
+            replication.send_heartbeats(state, now_ms)
             countersignatures.repeat(state)
 
     @property

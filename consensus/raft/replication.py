@@ -71,7 +71,7 @@ def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
     block = made.block
     if not state.leads or state.log.last_link != made.parent_link:
         return None
-    if not promise_entry(state, block):
+    if not guard_allows_entry(state, block):
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
     state.executed.add(block.link)
@@ -87,7 +87,7 @@ def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
     return None
 
 
-def promise_entry(state: RaftState, block: Block) -> bool:
+def guard_allows_entry(state: RaftState, block: Block) -> bool:
     """Record `block` in the double-sign guard as an entry of our term. Return False if the guard
     refuses it.
     """
@@ -116,7 +116,7 @@ def replicate(state: RaftState, now_ms: int) -> None:
             _send(state, peer, progress, now_ms, entries=False)
 
 
-def beat(state: RaftState, now_ms: int) -> None:
+def send_heartbeats(state: RaftState, now_ms: int) -> None:
     """Send a heartbeat to every follower, and retransmit anything that appears to have been
     lost.
     """

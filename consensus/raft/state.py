@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from tallystick.consensus.accountability.double_sign_guard import Guard
-from tallystick.consensus.accountability.rollback_detection import Asking
+from tallystick.consensus.accountability.rollback_detection import RollbackCheck
 from tallystick.consensus.block_batching import Batching
 from tallystick.consensus.engine_api import (
     Anomaly,
@@ -236,11 +236,11 @@ class RaftState:
     ballots: dict[tuple[View, Height], dict[NodeId, Countersignature]] = field(default_factory=dict)
     heard_of: dict[NodeId, Countersignature] = field(default_factory=dict)
     """The highest countersignature received from each other validator."""
-    asking: Asking | None = None
+    asking: RollbackCheck | None = None
     """The rollback check in progress, or None. We do not vote, acknowledge or sign while this is
     set.
     """
-    asked: Asking | None = None
+    asked: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
     lacks: Restored | None = None
     """The state read at startup, set only if the ledger is missing blocks that the engine's record

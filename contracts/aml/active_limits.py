@@ -14,12 +14,12 @@ from typing import Final
 from msgspec import Struct
 
 from tallystick.contracts.aml.rules.fraud_score import R28, ScoreLimit
-from tallystick.contracts.aml.rules.per_payment import R01, R02, FourEyes, PaymentCap
+from tallystick.contracts.aml.rules.per_payment import R01, R02, PaymentCap, ReviewLimit
 from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal
 from tallystick.network.proofs.governance_records import (
     FIRST_LIMITS,
-    FirstLimit,
-    FirstLimits,
+    GenesisLimit,
+    GenesisLimits,
     Limit,
     ScoreRule,
     in_force,
@@ -36,7 +36,7 @@ class Limits(Struct, frozen=True, gc=False):
     """The per-payment cap (R01). If None, no payment passes this rule."""
     rolling: RollingTotal | None = None
     """The 24-hour limit (R04). If None, no payment passes this rule."""
-    people: FourEyes | None = None
+    people: ReviewLimit | None = None
     """The manual review limit (R02). If None, payments are never held for review."""
     score: ScoreLimit | None = None
     """The fraud score rule (R28). If None, fraud scores are ignored."""
@@ -52,12 +52,12 @@ def record_of(rules: Iterable[RuleEntry]) -> bytes:
     """Encode the AML rules of a genesis document as a `rules` record that applies from height 0."""
     entries = sorted(
         (
-            FirstLimit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor)
+            GenesisLimit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor)
             for rule in rules
         ),
         key=lambda entry: (entry.rule, entry.asset, entry.tier, entry.version),
     )
-    return FIRST_LIMITS.encode(FirstLimits(1, tuple(entries)))
+    return FIRST_LIMITS.encode(GenesisLimits(1, tuple(entries)))
 
 
 def active_rules(record: bytes | None, height: int) -> ActiveRules:
@@ -89,13 +89,13 @@ def rules_of(limits: Iterable[Limit]) -> ActiveRules:
     """Group limits by asset and tier. The input has at most one per rule, asset and tier."""
     caps: dict[tuple[str, int], PaymentCap] = {}
     totals: dict[tuple[str, int], RollingTotal] = {}
-    people: dict[tuple[str, int], FourEyes] = {}
+    people: dict[tuple[str, int], ReviewLimit] = {}
     scores: dict[tuple[str, int], ScoreLimit] = {}
     for limit in limits:
         if limit.rule == R01:
             caps[limit.asset, limit.tier] = PaymentCap(limit.version, limit.limit_minor)
         elif limit.rule == R02:
-            people[limit.asset, limit.tier] = FourEyes(limit.version, limit.limit_minor)
+            people[limit.asset, limit.tier] = ReviewLimit(limit.version, limit.limit_minor)
         elif limit.rule == R04:
             totals[limit.asset, limit.tier] = RollingTotal(limit.version, limit.limit_minor)
         elif limit.rule == R28 and (said := ScoreRule.of(limit.limit_minor)) is not None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.rule_outcome import HOLD, MISSING_VERSION
-from tallystick.contracts.aml.rules.per_payment import R01, four_eyes, payment_cap
+from tallystick.contracts.aml.rules.per_payment import R01, check_review_limit, payment_cap
 from tallystick.contracts.aml.rules.rolling_total import R04, rolling_total
 from tallystick.network.proofs.receipts import Finding
 from tallystick.network.wire.reason_codes import RejectReason
@@ -36,7 +36,7 @@ def evaluate(
     return (cap, total), None if strongest.outcome < HOLD else _reason(strongest)
 
 
-def asking(
+def apply_review_rule(
     limits: Limits, findings: tuple[Finding, ...], amount_minor: int
 ) -> tuple[tuple[Finding, ...], bool]:
     """Determine whether a payment that failed an AML rule goes to manual review.
@@ -47,16 +47,18 @@ def asking(
     """
     if limits.people is None:
         return findings, False
-    rule = four_eyes(limits.people, amount_minor)
+    rule = check_review_limit(limits.people, amount_minor)
     decides = rule.outcome == HOLD
     if decides:
         findings = tuple(replace(each, outcome=min(each.outcome, HOLD)) for each in findings)
     return (findings[0], rule, *findings[1:]), decides
 
 
-Judgement: TypeAlias = Callable[[Limits, int, int], tuple[tuple[Finding, ...], RejectReason | None]]
+AmlEvaluator: TypeAlias = Callable[
+    [Limits, int, int], tuple[tuple[Finding, ...], RejectReason | None]
+]
 
-JUDGEMENTS: Final[Mapping[int, Judgement]] = {1: evaluate}
+AML_EVALUATORS: Final[Mapping[int, AmlEvaluator]] = {1: evaluate}
 """The AML evaluation function for each version (`Level.aml`)."""
 
 

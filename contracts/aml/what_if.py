@@ -35,7 +35,7 @@ class Verdict(Enum):
     """An AML limit rejected the payment, but the proposed limits would have allowed it."""
 
 
-class WhatIf:
+class LimitSimulation:
     """Replays payments in order against proposed AML limits."""
 
     def __init__(

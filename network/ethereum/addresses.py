@@ -43,14 +43,14 @@ class Directory(Protocol):
         ...
 
 
-def found_at(directory: Directory, address: bytes) -> Holder | None:
+def resolve_address(directory: Directory, address: bytes) -> Holder | None:
     """Return the account for an Ethereum address, or None. Raises `RpcError` if it is ambiguous."""
     known = directory.holder_at(address)
     if known is not None:
         return known
     spent = directory.spent_by(address)
     if len(spent) > 1:
-        raise several(address, spent)
+        raise ambiguous_address_error(address, spent)
     return spent[0] if spent else None
 
 
@@ -61,7 +61,7 @@ def payee_at(directory: Directory, address: bytes) -> Holder:
     behind an account's permanent address now controls only other accounts, because the payer might
     mean one of those.
     """
-    found = found_at(directory, address)
+    found = resolve_address(directory, address)
     if found is None:
         sentence = (
             f"No account has the address {hex_encoding.address(address)}. The payee must ask their bank "
@@ -72,7 +72,7 @@ def payee_at(directory: Directory, address: bytes) -> Holder:
         spent = directory.spent_by(address)
         # the key was replaced on this account and now controls others
         if spent and found not in spent:
-            raise several(address, [found, *spent])
+            raise ambiguous_address_error(address, [found, *spent])
     return found
 
 
@@ -89,7 +89,7 @@ def payer_of(directory: Directory, address: bytes) -> Holder:
     if own:
         return own[0]
     if spent:
-        raise several(address, spent)
+        raise ambiguous_address_error(address, spent)
     raise RpcError(
         REFUSED,
         f"The key of {hex_encoding.address(address)} is not the sole signer of any account. Ask your "
@@ -97,7 +97,7 @@ def payer_of(directory: Directory, address: bytes) -> Holder:
     )
 
 
-def several(address: bytes, holders: Sequence[Holder]) -> RpcError:
+def ambiguous_address_error(address: bytes, holders: Sequence[Holder]) -> RpcError:
     """Return the error for an address that matches more than one account."""
     named = ", ".join(hex_encoding.address(each.address) for each in holders[:5])
     return RpcError(

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from tallystick.network.ethereum import erc20
-from tallystick.network.ethereum.addresses import Holder, found_at, payee_at, payer_of
+from tallystick.network.ethereum.addresses import Holder, payee_at, payer_of, resolve_address
 from tallystick.network.ethereum.erc20 import Assets, Call, Function, reverted
 from tallystick.network.ethereum.errors import bad_params
 from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
@@ -96,7 +96,7 @@ def answer_call(
         case Function.TOTAL_SUPPLY:
             return erc20.number(reads.supply_minor(code, height))
         case Function.BALANCE_OF:
-            holder = found_at(reads, call.addresses[0])
+            holder = resolve_address(reads, call.addresses[0])
             return erc20.number(0 if holder is None else reads.balance_minor(holder, code, height))
         case Function.ALLOWANCE:
             return erc20.number(0)

@@ -38,14 +38,14 @@ class Question(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 @dataclass(frozen=True, slots=True)
-class News:
+class FilterChanges:
     """A batch of filter results and the height up to which it is complete."""
 
     height: int
     found: list[Any]
 
 
-def question_from(written: object) -> Question:
+def parse_filter_query(written: object) -> Question:
     """Parse a client's filter query, or raise `RpcError` if it is invalid."""
     try:
         return msgspec.convert(written, Question)
@@ -55,17 +55,17 @@ def question_from(written: object) -> Question:
         ) from None
 
 
-def news(reads: Reads, assets: Assets, question: Question, after: int) -> News:
+def news(reads: Reads, assets: Assets, question: Question, after: int) -> FilterChanges:
     """Return the logs or blocks after height `after`, up to the limit of one response."""
     if after >= reads.height:
-        return News(after, [])
+        return FilterChanges(after, [])
     if question.kind != "logs":
         last = min(reads.height, after + BLOCKS_MAX)
         found = [reads.block(height) for height in range(after + 1, last + 1)]
         blocks = [block for block in found if block is not None]
         if question.kind == "newHeads":
-            return News(last, [header_document(block) for block in blocks])
-        return News(last, [data(block.link) for block in blocks])
+            return FilterChanges(last, [header_document(block) for block in blocks])
+        return FilterChanges(last, [data(block.link) for block in blocks])
     wanted = logs_from(reads, assets, question.filter)
     last = reads.reach(after + 1, reads.height)
     while True:
@@ -76,10 +76,10 @@ def news(reads: Reads, assets: Assets, question: Question, after: int) -> News:
                 raise
             last = (after + 1 + last) // 2
         else:
-            return News(last, [log_document(each, assets) for each in payments])
+            return FilterChanges(last, [log_document(each, assets) for each in payments])
 
 
-def begin_of(reads: Reads, assets: Assets, question: Question) -> int:
+def filter_start_height(reads: Reads, assets: Assets, question: Question) -> int:
     """Return the height after which a new filter starts: the latest, unless `fromBlock` is
     earlier.
     """
@@ -184,7 +184,9 @@ class FilterMethods:
         return self._add(reads, Question("blocks"))
 
     def _add(self, reads: Reads, question: Question) -> str:
-        return self._filters.add(question, begin_of(reads, self._assets, question), self._mark())
+        return self._filters.add(
+            question, filter_start_height(reads, self._assets, question), self._mark()
+        )
 
     def _changes(self, reads: Reads, params: Sequence[Any]) -> list[Any]:
         question, after = self._filters.find(_first(params))

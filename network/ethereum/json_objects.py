@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from tallystick.network.ethereum.erc20 import TRANSFER, Assets, number, padded, transfer_call
 from tallystick.network.ethereum.hex_encoding import address, data, quantity
-from tallystick.network.ethereum.ledger_port import Block, ShownPayment
+from tallystick.network.ethereum.ledger_port import Block, EthereumPayment
 
 Document = dict[str, Any]
 
 GAS: Final = 21_000
 """The gas estimate for every transaction: the minimum that Ethereum libraries accept."""
 GAS_LIMIT: Final = 30_000_000
-NOBODY: Final = bytes(20)
+ZERO_ADDRESS: Final = bytes(20)
 _BLOOM: Final = data(b"\xff" * 256)
 _ZERO: Final = quantity(0)
 _ZERO_HASH: Final = data(bytes(32))
@@ -46,7 +46,7 @@ def block_document(block: Block, transactions: Sequence[object]) -> Document:
         "totalDifficulty": _ZERO,
         "extraData": "0x",
         "logsBloom": _BLOOM,
-        "miner": data(NOBODY),
+        "miner": data(ZERO_ADDRESS),
         "mixHash": _ZERO_HASH,
         "nonce": data(bytes(8)),
         "receiptsRoot": root,
@@ -73,7 +73,7 @@ def header_document(block: Block) -> Document:
 
 
 def transaction_document(
-    payment: ShownPayment, assets: Assets, *, pending: bool = False
+    payment: EthereumPayment, assets: Assets, *, pending: bool = False
 ) -> Document:
     """Return a payment as an Ethereum transaction that calls its asset's contract.
 
@@ -99,7 +99,7 @@ def transaction_document(
     }
 
 
-def receipt_document(payment: ShownPayment, assets: Assets) -> Document:
+def receipt_document(payment: EthereumPayment, assets: Assets) -> Document:
     """Return a payment's Ethereum receipt: status 1 with one log if it settled, otherwise status
     0.
     """
@@ -121,11 +121,11 @@ def receipt_document(payment: ShownPayment, assets: Assets) -> Document:
     }
 
 
-def log_document(payment: ShownPayment, assets: Assets) -> Document:
+def log_document(payment: EthereumPayment, assets: Assets) -> Document:
     """Return a payment's ERC-20 `Transfer` log. Its logIndex is the payment's index in the
     block.
     """
-    payer = NOBODY if payment.issued else payment.payer
+    payer = ZERO_ADDRESS if payment.issued else payment.payer
     return {
         "address": address(assets.contract(payment.asset)),
         "topics": [data(TRANSFER), data(padded(payer)), data(padded(payment.payee))],

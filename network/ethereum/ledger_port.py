@@ -26,7 +26,7 @@ class Block:
 
 
 @dataclass(frozen=True, slots=True)
-class ShownPayment:
+class EthereumPayment:
     """An ordered transfer or issuance with any outcome. `payer` and `payee` are Ethereum
     addresses.
     """
@@ -73,11 +73,11 @@ class Reads(Directory, Protocol):
         """Return the block with the given height or hash, or None."""
         ...
 
-    def payments_in(self, height: int) -> Sequence[ShownPayment]:
+    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         """Return the payments of a block that the caller may see, in block order."""
         ...
 
-    def payment(self, digest: bytes) -> ShownPayment | None:
+    def payment(self, digest: bytes) -> EthereumPayment | None:
         """Return the payment with this digest, or None if it has no final outcome."""
         ...
 
@@ -95,7 +95,7 @@ class Reads(Directory, Protocol):
         """
         ...
 
-    def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
+    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
         """Return the settled payments that match a query, in ledger order.
 
         Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.

@@ -40,7 +40,7 @@ from tallystick.network.proofs.receipt_batches import AT_ONCE_MAX
 
 Params: TypeAlias = Sequence[Any]
 
-NOT_AT_ONCE: Final = object()
+NEEDS_LEDGER: Final = object()
 """The sentinel that `Methods.at_once` returns when a request needs the ledger."""
 FEES_MAX: Final = 1_024
 """The maximum number of blocks in one `eth_feeHistory` response, as on other Ethereum nodes."""
@@ -116,18 +116,18 @@ class Methods:
         """The handlers that read the ledger, by method name."""
 
     def at_once(self, method: str, params: Params) -> object:
-        """Return the result of a request that does not need the ledger, or `NOT_AT_ONCE` if it
+        """Return the result of a request that does not need the ledger, or `NEEDS_LEDGER` if it
         does.
         """
-        found = self._fixed.get(method, NOT_AT_ONCE)
-        if found is NOT_AT_ONCE and method == "eth_call" and params:
+        found = self._fixed.get(method, NEEDS_LEDGER)
+        if found is NEEDS_LEDGER and method == "eth_call" and params:
             return self._fixed_call(params[0])
         return found
 
     def answer(self, reads: Reads, method: str, params: Params) -> object:
         """Execute a JSON-RPC method and return its result, or raise `RpcError`."""
         found = self.at_once(method, params)
-        if found is not NOT_AT_ONCE:
+        if found is not NEEDS_LEDGER:
             return found
         work = self.reading.get(method)
         if work is not None:
@@ -135,12 +135,12 @@ class Methods:
         raise not_offered(method)
 
     def _fixed_call(self, written: object) -> object:
-        """Handle an `eth_call` for an asset's name, symbol or decimals, or return `NOT_AT_ONCE`."""
+        """Handle an `eth_call` for an asset's name, symbol or decimals, or return `NEEDS_LEDGER`."""
         called = contract_calls.call_of(self._assets, written)
         if called is None:  # the asset may have been added recently
-            return NOT_AT_ONCE
+            return NEEDS_LEDGER
         if called[1].function not in _FIXED_FUNCTIONS:
-            return NOT_AT_ONCE
+            return NEEDS_LEDGER
         return data(contract_calls.fixed_answer(self._assets, *called))
 
     def _call(self, reads: Reads, params: Params) -> str:
@@ -219,7 +219,7 @@ class Methods:
 
         Takes [query, height] and returns the results after that height, with the new cursor.
         """
-        question = filters.question_from(_at(params, 0))
+        question = filters.parse_filter_query(_at(params, 0))
         news = filters.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
         return {"height": quantity(news.height), "found": news.found}
 

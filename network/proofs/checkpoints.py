@@ -71,7 +71,7 @@ class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     signature: BlsSignature
 
 
-class KeptCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class StoredCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A checkpoint as a node stores and serves it, with Ed25519 signatures over its signed note."""
 
     checkpoint: Checkpoint
@@ -79,7 +79,7 @@ class KeptCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """The signatures over the note, sorted by signer."""
 
 
-KEPT: Final = Codec(KeptCheckpoint, bytes_max=16 * 1024)
+KEPT: Final = Codec(StoredCheckpoint, bytes_max=16 * 1024)
 
 
 class CheckpointDocument(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -146,7 +146,7 @@ def check_checkpoint(
     return signers
 
 
-def note_of(kept: KeptCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
+def note_of(kept: StoredCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
     """Convert a checkpoint to a signed note with one signature line per validator that signed."""
     origin = origin_of(genesis)
     lines = [

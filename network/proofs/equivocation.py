@@ -94,17 +94,19 @@ _OF_A_BLOCK: Final = (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT)
 _NOTHING: Final = bytes(32)
 
 
-def about_block(link: Link, parent_link: Link, signature: bytes) -> Said:
+def block_statement(link: Link, parent_link: Link, signature: bytes) -> Said:
     """Build the evidence statement for a proposal or a vote."""
     return Said(link, parent_link, 0, 0, 0, signature)
 
 
-def about_view(phase: int, view: int, height: int, link: bytes, signature: bytes) -> Said:
+def view_change_statement(
+    phase: int, view: int, height: int, link: bytes, signature: bytes
+) -> Said:
     """Build the evidence statement for a view change. Pass zeros if it has no certificate."""
     return Said(link, _NOTHING, phase, view, height, signature)
 
 
-def about_changes(digest: bytes, signature: bytes) -> Said:
+def new_view_statement(digest: bytes, signature: bytes) -> Said:
     """Build the evidence statement for a new-view message."""
     return Said(digest, _NOTHING, 0, 0, 0, signature)
 

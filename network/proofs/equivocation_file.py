@@ -38,7 +38,7 @@ class EvidenceFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 EVIDENCE_FILE: Final = Codec(EvidenceFile, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
-def convict(file: EvidenceFile, genesis: Genesis) -> Verdict:
+def verify_evidence_file(file: EvidenceFile, genesis: Genesis) -> Verdict:
     """Verify offline that a validator signed both conflicting statements.
 
     The result is as reliable as a receipt: only a quorum that certifies a false validator set
@@ -54,7 +54,7 @@ def convict(file: EvidenceFile, genesis: Genesis) -> Verdict:
 
 
 def name_of(file: EvidenceFile, genesis: Genesis) -> str:
-    """Return the signer's name in the evidence's epoch. Call this only after `convict` has
+    """Return the signer's name in the evidence's epoch. Call this only after `verify_evidence_file` has
     succeeded.
     """
     listed = file.epochs[-1].members.members if file.epochs else genesis.members

@@ -68,7 +68,7 @@ Id = Annotated[bytes, Meta(max_length=32)]
 """The id of a change. Together with the account, it identifies the receipt with the signatures."""
 
 
-class FirstLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class GenesisLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """One version of an AML limit in the genesis format, without a signer."""
 
     rule: Annotated[int, Meta(ge=1, le=30)]
@@ -79,18 +79,18 @@ class FirstLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     limit_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
 
 
-class Limit(FirstLimit, frozen=True):
+class Limit(GenesisLimit, frozen=True):
     """One version of an AML limit, with the account and transaction id that set it."""
 
     account: Account = b""
     id: Id = b""
 
 
-class FirstLimits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class GenesisLimits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The `rules` record in its genesis format, used until a limit is first changed."""
 
     format: Literal[1]
-    entries: Annotated[tuple[FirstLimit, ...], Meta(max_length=LIMITS_MAX)]
+    entries: Annotated[tuple[GenesisLimit, ...], Meta(max_length=LIMITS_MAX)]
 
 
 class LimitsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -184,21 +184,21 @@ class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     codes: Annotated[tuple[AssetCode, ...], Meta(max_length=bounds.ASSETS_MAX)]
 
 
-class LifeRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class GovernorActivityRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The `life` record, which stores the block time of the governor's most recent activity."""
 
     format: Literal[1]
     time_ms: TimeMs
 
 
-FIRST_LIMITS: Final = Codec(FirstLimits, bytes_max=65_536)
+FIRST_LIMITS: Final = Codec(GenesisLimits, bytes_max=65_536)
 LIMITS: Final = Codec(LimitsRecord, bytes_max=131_072)
 """The codec for the `rules` record. An entry has at most 110 bytes."""
 TIER: Final = Codec(TierRecord, bytes_max=128)
 ROLE: Final = Codec(RoleRecord, bytes_max=128)
 APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
 ASSETS: Final = Codec(AssetsRecord, bytes_max=1_024)
-LIFE: Final = Codec(LifeRecord, bytes_max=16)
+LIFE: Final = Codec(GovernorActivityRecord, bytes_max=16)
 
 
 def tier_key(account: bytes) -> bytes:
@@ -225,7 +225,7 @@ def limits_in(record: bytes | None) -> tuple[Limit, ...]:
     return tuple(Limit(*_fields(each)) for each in FIRST_LIMITS.decode(record).entries)
 
 
-def _fields(entry: FirstLimit) -> tuple[int, int, int, str, int, int]:
+def _fields(entry: GenesisLimit) -> tuple[int, int, int, str, int, int]:
     return entry.rule, entry.version, entry.from_height, entry.asset, entry.tier, entry.limit_minor
 
 

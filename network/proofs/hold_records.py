@@ -18,7 +18,7 @@ WAITING: Final = b"waiting/"
 ATTESTED: Final = b"attested/"
 
 
-class LetGo(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class FirstApproval(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The first approval of a payment under dual approval: the reviewer's account and signing
     keys.
     """
@@ -41,7 +41,7 @@ class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     """The amount reserved from the payer's balance."""
     payment: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
     """The encoded payment, including its signatures."""
-    let_go: Annotated[tuple[LetGo, ...], Meta(max_length=1)] = ()
+    let_go: Annotated[tuple[FirstApproval, ...], Meta(max_length=1)] = ()
 
 
 class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

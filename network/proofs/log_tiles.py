@@ -14,7 +14,7 @@ from typing import Final
 
 from tallystick.network.proofs.merkle import (
     Log,
-    Proving,
+    MerkleProver,
     leaf_hash,
     root_of,
     verify_consistency,
@@ -100,7 +100,7 @@ def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
         level, count, had = level + 1, full, had // WIDTH
 
 
-class TileLog(Proving):
+class TileLog(MerkleProver):
     """A Merkle log read from untrusted tiles. Verify its proofs against a checkpoint's root."""
 
     __slots__ = ("_fetch", "_tiles")

@@ -92,7 +92,7 @@ def root_of(leaf_hashes: Sequence[bytes]) -> bytes:
     return level or EMPTY_ROOT
 
 
-class Proving:
+class MerkleProver:
     """A base class that computes roots and proofs from the hashes of complete subtrees.
 
     `Log` stores those hashes in memory, and `TileLog` reads them from tiles.
@@ -172,7 +172,7 @@ class Proving:
         return root or EMPTY_ROOT
 
 
-class Log(Proving):
+class Log(MerkleProver):
     """An append-only Merkle tree that stores complete subtrees, at 64 bytes per leaf.
 
     Appending costs one hash on average. Roots, paths and consistency proofs for any size up to the

@@ -107,7 +107,7 @@ ABSENCE_PROOF = Codec(AbsenceProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 ABSENCE = Codec(Absence, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
-def sought(account: bytes, id_: bytes, digest: bytes) -> bytes:
+def lowest_authorized_entry(account: bytes, id_: bytes, digest: bytes) -> bytes:
     """Return the smallest window entry that the authorized transaction could have.
 
     Entries for copies that the account's keys did not sign sort before it.
@@ -139,14 +139,14 @@ def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
     verdict = verifier.block(absence.proof.block)
     checks = verdict.checks
     if verdict.ok:
-        checks += _about(verifier, absence)
+        checks += _check_non_inclusion(verifier, absence)
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
     assurance, height, time_ms = verdict.assurance, verdict.height, verdict.time_ms
     return Verdict(True, verdict.exit_code, checks, assurance, height, time_ms)
 
 
-def _about(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
+def _check_non_inclusion(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
     try:
         transaction = decode(absence.transaction)
     except Refused as refusal:
@@ -154,7 +154,7 @@ def _about(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
     proof = absence.proof
     root, window_ms = proof.block.result.state_root, verifier.genesis.parameters.window_ms
     start_ms = window_start(transaction.valid_until_ms, window_ms)
-    place = sought(transaction.account, transaction.id, absence.digest)
+    place = lowest_authorized_entry(transaction.account, transaction.id, absence.digest)
     return run(
         [
             ("transaction", lambda: _this_network(verifier, absence, transaction)),

@@ -19,7 +19,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import has_young_letters, is_printable, plain, trimmed
+from tallystick.network.wire.text_checks import has_recent_unicode, is_printable, plain, trimmed
 from tallystick.network.wire.transactions import MovesMoney, Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 
@@ -52,7 +52,7 @@ class Payment:
         return f"{self.amount} {self.asset} from {self.payer.hex()} to {self.payee.hex()}"
 
 
-class Paying:
+class PaymentFields:
     """A mixin that exposes the fields of `payment` as properties, which are None for
     non-payments.
     """
@@ -123,7 +123,7 @@ def payment_of(
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
+class ExpectedPayment:
     """The payment details that a caller expects. A field that is None is not checked."""
 
     payee: Account | None = None
@@ -141,7 +141,7 @@ class Expected:
 
 
 def differences(
-    payment: Payment | None, expected: Expected, exponents: Mapping[str, int]
+    payment: Payment | None, expected: ExpectedPayment, exponents: Mapping[str, int]
 ) -> Iterator[tuple[str, str, str]]:
     """Compare a payment with each expected field, yielding (name, mismatch message, actual value).
 
@@ -289,7 +289,7 @@ def id_from_reference(reference: str) -> PaymentId:
             f"{reference!r} is not a valid reference: it must have 1 to {REFERENCE_LENGTH_MAX} "
             "printable characters",
         )
-    if has_young_letters(text):
+    if has_recent_unicode(text):
         raise Refused(
             RejectReason.BAD_FIELD,
             f"{reference!r} contains a character that is newer than Unicode 14.0; remove it",

@@ -163,7 +163,7 @@ OUTCOME = _BothVersions(Outcome, Outcome2, _MANY_FIELDS, bytes_max=8_192)
 """The codec for outcomes. Version 1 has 15 fields and version 2 has 17."""
 
 
-def is_second(leaf: bytes) -> bool:
+def is_outcome_v2(leaf: bytes) -> bool:
     """Return whether an encoded outcome has version 2."""
     return leaf[:1] == _MANY_FIELDS
 

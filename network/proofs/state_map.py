@@ -198,7 +198,7 @@ class StateMap:
         order.
         """
         parts = _by_first_byte(pairs)
-        self._tip = _in_turn(parts) if COMPILED else _at_once(parts)
+        self._tip = _load_incrementally(parts) if COMPILED else _load_bottom_up(parts)
 
     def layer(self, parent: Layer | None, writes: Mapping[bytes, bytes | None]) -> Layer:
         """Return a new layer with `writes` applied on top of `parent`, or on the committed map if
@@ -241,7 +241,7 @@ class StateMap:
         return StateProof(bucket, tuple(starmap(Step, steps)))
 
 
-def _in_turn(parts: list[bytearray]) -> Layer:
+def _load_incrementally(parts: list[bytearray]) -> Layer:
     """Build a committed map from packed entries part by part, freeing each part's memory after
     use.
     """
@@ -257,7 +257,7 @@ def _in_turn(parts: list[bytearray]) -> Layer:
     return tip
 
 
-def _at_once(parts: list[bytearray]) -> Layer:
+def _load_bottom_up(parts: list[bytearray]) -> Layer:
     """Build a committed map bottom-up, because the Python `Layer` would copy a bucket for each
     key.
     """

@@ -238,7 +238,7 @@ def contents_of(value: bytes | None) -> AccountContents:
     return CONTENTS.decode_own(value)  # the bytes come from a certified state
 
 
-class Moved(NamedTuple):
+class AccountMovement(NamedTuple):
     """The effect of one outcome on an account."""
 
     asset: str = ""
@@ -254,10 +254,10 @@ class Moved(NamedTuple):
     """1 if the outcome resolved one of the account's held payments, in either direction."""
 
 
-NOTHING: Final = Moved()
+NOTHING: Final = AccountMovement()
 
 
-def moved_by(account: bytes, raw: bytes, outcome: Outcome) -> Moved:
+def moved_by(account: bytes, raw: bytes, outcome: Outcome) -> AccountMovement:
     """Return the effect of a transaction's outcome on `account`.
 
     A held payment is debited when the hold starts. It is credited to the payee if it settles, and
@@ -270,10 +270,18 @@ def moved_by(account: bytes, raw: bytes, outcome: Outcome) -> Moved:
     pays = transaction.account == account and not isinstance(transaction, Issue)
     is_paid, settled = transaction.creditor == account, outcome.status == Status.SETTLED
     if outcome.status in INTERIM:
-        return Moved(asset, out_minor=minor, began=1) if pays else NOTHING
+        return AccountMovement(asset, out_minor=minor, began=1) if pays else NOTHING
     if ended_later(outcome):
         came = is_paid if settled else pays
-        return Moved(asset, in_minor=minor * came, ended=int(pays)) if came or pays else NOTHING
+        return (
+            AccountMovement(asset, in_minor=minor * came, ended=int(pays))
+            if came or pays
+            else NOTHING
+        )
     if not settled:
         return NOTHING
-    return Moved(asset, minor * is_paid, minor * pays, minor * pays) if is_paid or pays else NOTHING
+    return (
+        AccountMovement(asset, minor * is_paid, minor * pays, minor * pays)
+        if is_paid or pays
+        else NOTHING
+    )

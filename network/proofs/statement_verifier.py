@@ -33,7 +33,7 @@ from tallystick.network.proofs.statement_file import (
     NOTHING,
     STATEMENT,
     AccountContents,
-    Moved,
+    AccountMovement,
     ProvenStatement,
     contents_of,
     moved_by,
@@ -84,7 +84,7 @@ def verify_statement(statement: ProvenStatement, genesis: Genesis) -> Verdict:
 
 def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
     """Like `verify_statement`, but with an existing `Verifier` that caches validator sets."""
-    reading = _Reading(verifier, statement)
+    reading = _StatementChecks(verifier, statement)
     checks = run(
         [
             ("form", lambda: well_formed(STATEMENT, statement)),
@@ -105,15 +105,15 @@ def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
     )
 
 
-class Placed(NamedTuple):
+class TimedMovement(NamedTuple):
     """A payment's effect on the account, with its block height and hour."""
 
     height: int
     hour: int
-    moved: Moved
+    moved: AccountMovement
 
 
-class _Reading:
+class _StatementChecks:
     """The checks of one statement. They must run in order, because each relies on the earlier
     ones.
     """
@@ -121,7 +121,7 @@ class _Reading:
     def __init__(self, verifier: Verifier, statement: ProvenStatement) -> None:
         self._verifier, self._statement = verifier, statement
         self._contents: list[AccountContents] = []
-        self._moved: list[Placed] = []
+        self._moved: list[TimedMovement] = []
         self.headers: list[Header] = []
         self.assurance: str | None = None
 
@@ -194,7 +194,7 @@ class _Reading:
                 )
                 moved = moved_by(statement.account, entry.transaction, outcome)
                 expect(moved is not NOTHING, f"{where} does not affect this account")
-                self._moved.append(Placed(header.height, header.time_ms // HOUR_MS, moved))
+                self._moved.append(TimedMovement(header.height, header.time_ms // HOUR_MS, moved))
                 before = place
         expect(before[0] <= self.headers[-1].height, "a payment is later than the last record")
         return f"{len(self._moved)} payments are authentic, and settled or were held"
@@ -265,7 +265,7 @@ class _Reading:
         """
         return replace(block, epochs=self._statement.epochs[: block.certificate.epoch])
 
-    def _parts(self) -> Iterator[tuple[int, int, list[Placed]]]:
+    def _parts(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
         """Yield the indexes of each pair of consecutive records, with the payments between them."""
         for later in range(1, len(self.headers)):
             begin, end = (

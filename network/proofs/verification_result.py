@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
-from tallystick.network.proofs.payment_details import Paying, Payment
+from tallystick.network.proofs.payment_details import Payment, PaymentFields
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
@@ -52,7 +52,7 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict(Paying):
+class Verdict(PaymentFields):
     """The result of verifying a receipt or another proof.
 
     `ok` means that the proof is authentic, not that a payment succeeded. Check `status`, and read

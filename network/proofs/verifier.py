@@ -25,7 +25,12 @@ from tallystick.network.proofs.outcome_checks import (
     ended_later,
     moved_in,
 )
-from tallystick.network.proofs.payment_details import Account, Expected, differences, payment_of
+from tallystick.network.proofs.payment_details import (
+    Account,
+    ExpectedPayment,
+    differences,
+    payment_of,
+)
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
@@ -109,7 +114,7 @@ def verify_receipt(
     """
     verifier = Verifier(genesis)
     return verifier.expected(
-        verifier.receipt(receipt), Expected(payee, payer, amount, asset, reference)
+        verifier.receipt(receipt), ExpectedPayment(payee, payer, amount, asset, reference)
     )
 
 
@@ -202,7 +207,7 @@ class Verifier:
         payment = payment_of(receipt.transaction, self._exponents, moved_in(outcome))
         return verdict if payment is None else replace(verdict, payment=payment)
 
-    def expected(self, verdict: Verdict, expected: Expected) -> Verdict:
+    def expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
         """Extend a verdict with checks that the payment settled and matches `expected`."""
         if not verdict.ok or not expected.names:
             return verdict

@@ -18,8 +18,8 @@ from tallystick.network.handshake import (
     HELLO_SECONDS_MAX,
     Hello,
     Refusal,
+    hello_error,
     hello_frame,
-    objection,
     refusal_frame,
     role_of,
     session_message,
@@ -215,13 +215,13 @@ async def exchange_hellos(socket: Socket, mine: Hello, authenticated: NodeId) ->
         raise HelloRefused(f"no hello received within {HELLO_SECONDS_MAX:g} s") from None
     if message.type is not WSMsgType.BINARY:
         raise HelloRefused(_closing(message.type, socket))
-    why = _heard(message.data, mine, authenticated)
+    why = _check_hello_message(message.data, mine, authenticated)
     if why is not None:
         await _best_effort(socket.send_bytes(pack_many((refusal_frame(why),))))
         raise HelloRefused(why)
 
 
-def _heard(message: bytes, mine: Hello, authenticated: NodeId) -> str | None:
+def _check_hello_message(message: bytes, mine: Hello, authenticated: NodeId) -> str | None:
     try:
         said = session_message(unpack_many(message)[0])
     except Refused as refused:
@@ -230,7 +230,7 @@ def _heard(message: bytes, mine: Hello, authenticated: NodeId) -> str | None:
         return f"the peer refused the connection: {said.sentence}"
     if said is None:
         return "received another frame before the hello"
-    return objection(mine, said, authenticated)
+    return hello_error(mine, said, authenticated)
 
 
 async def shut(socket: Socket, why: str) -> None:

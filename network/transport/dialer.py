@@ -39,7 +39,7 @@ async def connect(session: ClientSession, host: str, port: int) -> ClientWebSock
         )
 
 
-def why_not(error: Exception) -> str:
+def explain_dial_error(error: Exception) -> str:
     """Return an explanation for the operator of why `connect` failed."""
     why = f"{type(error).__name__}: {error}"
     if isinstance(error, WSServerHandshakeError):

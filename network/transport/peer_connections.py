@@ -39,7 +39,7 @@ from tallystick.network.transport.connection import (
     exchange_hellos,
     shut,
 )
-from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, why_not
+from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, explain_dial_error
 from tallystick.network.transport.listen_socket import listen as begin_to_listen
 from tallystick.network.transport.tls import (
     Identity,
@@ -56,8 +56,8 @@ from tallystick.network.wire.ids import NodeId
 ADMISSION_SECONDS = 1.0
 """How often connected peers are checked. A removed validator is disconnected within this time."""
 
-KNOCK_SECONDS = 3
-"""How often a node that has never been connected probes its peers for the reason (`_knock`)."""
+PROBE_SECONDS = 3
+"""How often a node that has never been connected probes its peers for the reason (`_probe`)."""
 
 HANDSHAKE_SECONDS_MAX = DIAL_SECONDS_MAX
 """The TLS handshake timeout for incoming connections, equal to the dial timeout.
@@ -86,7 +86,7 @@ class Peer:
 
 
 @dataclass(frozen=True, slots=True)
-class Listen:
+class ListenAddress:
     """The address on which this node accepts peer connections."""
 
     host: str
@@ -114,7 +114,7 @@ class Links:
         hello: Hello,
         identity: Identity,
         peers: Sequence[Peer],
-        listen: Listen | None,
+        listen: ListenAddress | None,
         *,
         clock: Callable[[], int],
         jitter: Random,
@@ -182,7 +182,7 @@ class Links:
             auto_decompress=False,
         )
         self._dial_all()
-        self._looking = in_background(self._put_out(), "put-out")
+        self._looking = in_background(self._enforce_admission(), "put-out")
 
     def _know(self, peers: Sequence[Peer]) -> None:
         """Replace the set of known peers.
@@ -204,7 +204,7 @@ class Links:
         for node, why in self.faults.items():
             self._tell(node, "not connected", why)
 
-    def take_over(self, peers: Sequence[Peer], identity: Identity) -> None:
+    def reconfigure(self, peers: Sequence[Peer], identity: Identity) -> None:
         """Reload the peer list and this node's certificate while running.
 
         Connections to unchanged peers stay open. If this node's key and certificate are unusable,
@@ -236,16 +236,16 @@ class Links:
         for node in sorted(wanted - self._dialers.keys()):
             self._dialers[node] = in_background(self._dial_for_ever(node), f"dial-{node}")
 
-    async def _put_out(self) -> None:
+    async def _enforce_admission(self) -> None:
         """Periodically disconnect peers that are no longer allowed, and check if this node was
         removed.
         """
         for second in count(1):
             await asyncio.sleep(ADMISSION_SECONDS)
-            if not self._was_up and second % KNOCK_SECONDS == 0:
+            if not self._was_up and second % PROBE_SECONDS == 0:
                 for silent in [each for each in self._peers.values() if each.host]:
                     if silent.node not in self._dialers:
-                        await self._knock(silent)
+                        await self._probe(silent)
             for node, link in list(self._links.items()):
                 peer = self._peers.get(node)
                 if peer is None or not self._admits(node, peer.tls_key_hash):
@@ -304,7 +304,7 @@ class Links:
         attempt = 0
         while True:
             try:
-                if not self._budgets[node].banished(self._clock()) and await self._dial(
+                if not self._budgets[node].is_banned(self._clock()) and await self._dial(
                     self._peers[node]
                 ):
                     attempt = 0
@@ -327,7 +327,7 @@ class Links:
         try:
             socket = await self._connect(session, peer)
         except (ClientError, OSError, TimeoutError) as error:
-            self._tell(peer.node, "not connected", why_not(error))
+            self._tell(peer.node, "not connected", explain_dial_error(error))
             return False
         shown = presented_key(socket.get_extra_info("ssl_object"))
         if shown != peer.tls_key_hash:
@@ -352,7 +352,7 @@ class Links:
                 self.put_out_by.add(peer.node)
             raise
 
-    async def _knock(self, peer: Peer) -> None:
+    async def _probe(self, peer: Peer) -> None:
         """Probe a peer that should have dialled this node but has not.
 
         The peer always refuses, and its HTTP status shows whether this node is still a validator.
@@ -367,7 +367,7 @@ class Links:
 
     # Listening
 
-    async def _begin_to_listen(self, listen: Listen, context: ssl.SSLContext) -> int:
+    async def _begin_to_listen(self, listen: ListenAddress, context: ssl.SSLContext) -> int:
         app = web.Application()
         app.router.add_get(PATH, self._accept)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
@@ -395,7 +395,7 @@ class Links:
         if node is None or dials(self._hello.node, node):
             self.counters.refused += 1
             raise web.HTTPForbidden(text="this key is not allowed to connect to this node")
-        if self._budgets[node].banished(self._clock()):
+        if self._budgets[node].is_banned(self._clock()):
             raise web.HTTPTooManyRequests(text="too many invalid messages; try again later")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
@@ -437,7 +437,7 @@ class Links:
             _log.info("link down", peer=node, why=why)
             if self._links.get(node) is link:
                 del self._links[node]
-                self._tell_down(node)
+                self._notify_peer_down(node)
         return True
 
     def _tell(self, node: NodeId, event: str, why: str) -> None:
@@ -450,12 +450,12 @@ class Links:
         older = self._links.pop(node, None)
         if older is not None:
             older.end("replaced by a newer connection from the peer")
-            self._tell_down(node)
+            self._notify_peer_down(node)
         self._links[node] = link
         if self._sink is not None and self._is_awaited(node):
             self._sink.on_peer_up(node)
 
-    def _tell_down(self, node: NodeId) -> None:
+    def _notify_peer_down(self, node: NodeId) -> None:
         if self._sink is not None and self._is_awaited(node):
             self._sink.on_peer_down(node)
 

@@ -98,7 +98,7 @@ def make_identity(
     return _spki_hash(made)
 
 
-def certificates_alone(pem: bytes) -> bytes:
+def extract_certificates(pem: bytes) -> bytes:
     """Return only the certificates of a PEM file, which may also contain a private key.
 
     Raises `ValueError` if the file contains no certificate.

@@ -21,7 +21,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import broken
 from tallystick.network.wire.hashing import payment_digests, transfer_digests
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.text_checks import small
+from tallystick.network.wire.text_checks import ascii_lower
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,
@@ -322,7 +322,7 @@ _PAYMENT: Final = keccak(encode_type("Payment", types_of(Payment)).encode())
 
 def _snake(name: str) -> str:
     """Convert an EIP-712 camelCase field name to snake_case."""
-    return "".join(f"_{small(each)}" if small(each) != each else each for each in name)
+    return "".join(f"_{ascii_lower(each)}" if ascii_lower(each) != each else each for each in name)
 
 
 def read_struct(*names: str) -> Callable[[Any], Any]:

@@ -10,20 +10,20 @@ from functools import cache
 from typing import Final
 from unicodedata import normalize
 
-from tallystick.network.wire.printable_chars import PRINTABLE, YOUNG
+from tallystick.network.wire.printable_chars import AFTER_UNICODE_14, PRINTABLE
 
 WHITE_SPACE: Final = frozenset(
     "\t\n\v\f\r\x1c\x1d\x1e\x1f \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
     "\u2028\u2029\u202f\u205f\u3000"
 )
 
-UNSEEN: Final = frozenset("\u00ad\u061c\u200b\u200c\u200d\u200e\u200f\u2060\ufeff")
+INVISIBLE_CHARACTERS: Final = frozenset("\u00ad\u061c\u200b\u200c\u200d\u200e\u200f\u2060\ufeff")
 """Invisible characters that users type or paste unknowingly.
 
 They include soft hyphens, Persian half-spaces and direction marks.
 """
 
-TURNING: Final = frozenset("\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069")
+BIDI_CONTROLS: Final = frozenset("\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069")
 """Bidirectional control characters, which can also change the direction of adjacent text."""
 
 
@@ -46,12 +46,12 @@ def is_printable(text: str) -> bool:
     return all(bisect_right(edges, ord(letter)) % 2 for letter in text)
 
 
-def has_young_letters(text: str) -> bool:
+def has_recent_unicode(text: str) -> bool:
     """Return whether `text` has a character that is newer than Unicode 14.0.
 
     Release 0.1.0 on Python 3.11 treats such characters as non-printable.
     """
-    edges = _edges(YOUNG)
+    edges = _edges(AFTER_UNICODE_14)
     return any(bisect_right(edges, ord(letter)) % 2 for letter in text)
 
 
@@ -73,11 +73,13 @@ def plain(text: str) -> str:
 
     Python's own table is safe here, because Unicode never changes the normal form of an assigned
     character. Callers reject characters that are not assigned in every supported Python version
-    (see `has_young_letters`).
+    (see `has_recent_unicode`).
     """
     if text.isascii() and WHITE_SPACE.isdisjoint(text):
         return text
-    seen = "".join(each for each in text if each not in UNSEEN and each not in TURNING)
+    seen = "".join(
+        each for each in text if each not in INVISIBLE_CHARACTERS and each not in BIDI_CONTROLS
+    )
     spaced = "".join(" " if each in WHITE_SPACE else each for each in normalize("NFKC", seen))
     return " ".join(filter(None, spaced.split(" ")))
 
@@ -87,7 +89,7 @@ def trimmed(text: str) -> str:
     return text.strip(_BLANKS)
 
 
-def small(text: str) -> str:
+def ascii_lower(text: str) -> str:
     """Return `text` with ASCII letters converted to lowercase and all other characters
     unchanged.
     """

@@ -35,7 +35,7 @@ _CHECKPOINT = Struct(">22sQHQQ32s32s")
 _READY = Struct(">17sQHH32sQ")
 
 
-def _whole(*hashes: bytes) -> None:
+def _check_hash_lengths(*hashes: bytes) -> None:
     """Check that each hash has 32 bytes, because `struct` silently pads or truncates."""
     for hash_ in hashes:
         if len(hash_) != 32:
@@ -53,7 +53,7 @@ def vote_message(
     parent_link: Link,
 ) -> bytes:
     """Return the bytes to sign for a PREPARE or COMMIT vote on block hash `link`."""
-    _whole(link, parent_link)
+    _check_hash_lengths(link, parent_link)
     return _VOTE.pack(
         b"tallystick/vote\0", chain, lane, epoch, view, height, phase, link, parent_link
     )
@@ -63,7 +63,7 @@ def proposal_message(
     chain: int, lane: int, epoch: Epoch, view: View, height: Height, link: Link, parent_link: Link
 ) -> bytes:
     """Return the bytes that the leader of `view` signs to propose block hash `link`."""
-    _whole(link, parent_link)
+    _check_hash_lengths(link, parent_link)
     return _PROPOSAL.pack(
         b"tallystick/proposal\0", chain, lane, epoch, view, height, link, parent_link
     )
@@ -84,7 +84,7 @@ def view_change_message(
     `kind`, `cert_view`, `cert_height` and `link` describe its highest quorum certificate. `kind` is
     0 if it has none.
     """
-    _whole(link)
+    _check_hash_lengths(link)
     return _VIEW_CHANGE.pack(
         b"tallystick/view-change\0", chain, lane, epoch, view, kind, cert_view, cert_height, link
     )
@@ -96,7 +96,7 @@ def new_view_message(
     """Return the bytes that the new leader signs to start `view`, given the view changes'
     digest.
     """
-    _whole(changes_digest)
+    _check_hash_lengths(changes_digest)
     return _NEW_VIEW.pack(b"tallystick/new-view\0", chain, lane, epoch, view, changes_digest)
 
 
@@ -107,7 +107,7 @@ def batch_digest(body_ids: Iterable[BodyId]) -> bytes:
 
 def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
     """Return the bytes that a node signs to confirm that it stored a forwarded batch durably."""
-    _whole(batch_digest)
+    _check_hash_lengths(batch_digest)
     return _HELD.pack(b"tallystick/held\0", chain, lane, batch_digest)
 
 
@@ -119,7 +119,7 @@ def disagree_message(
 
     `own` is all zeros if the block could not be executed.
     """
-    _whole(proposed, own)
+    _check_hash_lengths(proposed, own)
     return _DISAGREE.pack(b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed, own)
 
 
@@ -129,7 +129,7 @@ def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: i
     `meaning` is the level's digest. The statement is valid in blocks up to time `until_ms`. It has
     no epoch, because the upgrade is checked against the validator set at the time of the upgrade.
     """
-    _whole(meaning)
+    _check_hash_lengths(meaning)
     return _READY.pack(b"tallystick/ready\0", chain, lane, level, meaning, until_ms)
 
 
@@ -142,7 +142,7 @@ def checkpoint_message(
     heights 0 to `height` inclusive. It has no view, because it is the same whichever view finalized
     the block.
     """
-    _whole(link, history_root)
+    _check_hash_lengths(link, history_root)
     return _CHECKPOINT.pack(
         b"tallystick/checkpoint\0", chain, lane, epoch, height, link, history_root
     )

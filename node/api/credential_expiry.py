@@ -10,18 +10,18 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.node.config import NodeConfig
 from tallystick.server.http.expiry_monitor import expiring_clients
 from tallystick.server.process.credential_expiry import (
+    CredentialKind,
     Expiry,
-    Kind,
     expiry_of,
 )
 
 
 def expiring_of_node(config: NodeConfig) -> Iterator[Expiry]:
     """Yield the ends of the node's own certificate, its peers' and its clients'."""
-    yield from expiry_of(Kind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
     for peer in config.peers:
         read = partial(peer_certificate_end, tls_key_hash=peer.tls_key_hash)
-        yield from expiry_of(Kind.CERTIFICATE, peer.name, peer.certificate, read)
+        yield from expiry_of(CredentialKind.CERTIFICATE, peer.name, peer.certificate, read)
     yield from expiring_clients(config.principals)
 
 

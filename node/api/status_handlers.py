@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import structlog
 from aiohttp import web
 
-from tallystick.contracts.protocol_levels import LEVELS, NEWEST, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.ids import NodeId
@@ -147,7 +147,7 @@ async def ready(request: web.Request) -> web.Response:
     answer = schemas.ReadyForLevelResponse(
         member=said.member,
         level=number,
-        meaning=meaning_of(LEVELS[number]).hex(),
+        meaning=level_digest(LEVELS[number]).hex(),
         until_ms=said.until_ms,
         signature=said.signature.hex(),
     )

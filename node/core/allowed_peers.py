@@ -8,7 +8,7 @@ is served only final blocks. `network.transport` performs the handshake.
 
 from collections.abc import Sequence
 
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Retired, own
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, RetiredValidator, decode_record
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.ledger import Ledger
 
@@ -23,11 +23,11 @@ def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
     return all(each.id != node and each.tls_key_hash != tls_key_hash for each in _retired(ledger))
 
 
-def was_put_out(ledger: Ledger, node: NodeId) -> bool:
+def was_removed(ledger: Ledger, node: NodeId) -> bool:
     """Return whether this node id was removed from the validator set. Removal is permanent."""
     return any(each.id == node for each in _retired(ledger))
 
 
-def _retired(ledger: Ledger) -> Sequence[Retired]:
-    now = own(MEMBERSHIP, ledger.state.record(MEMBERS_KEY))
+def _retired(ledger: Ledger) -> Sequence[RetiredValidator]:
+    now = decode_record(MEMBERSHIP, ledger.state.record(MEMBERS_KEY))
     return () if now is None else now.retired

@@ -30,7 +30,7 @@ def stamp(now_ms: int, parent_time_ms: int) -> int:
     return max(now_ms, parent_time_ms)
 
 
-def believable_at(time_ms: int, parameters: Parameters) -> int:
+def acceptable_at(time_ms: int, parameters: Parameters) -> int:
     """Return the earliest clock reading at which the block timestamp `time_ms` is acceptable."""
     return time_ms - parameters.precision_ms
 
@@ -95,7 +95,7 @@ class TimeOfDay:
         """
         if time_ms <= parent_ms:
             return 0
-        by_clock = believable_at(time_ms, parameters) - self.ahead_ms
+        by_clock = acceptable_at(time_ms, parameters) - self.ahead_ms
         at_half_speed = self.final_ms + 2 * (time_ms - final_time_ms)
         if self._left_behind is not None:
             # Other leaders hold block time still, but a leader of an earlier release has kept

@@ -13,11 +13,11 @@ from tallystick.node.core.effects import (
     DiskBatch,
     Effects,
     Halt,
-    Hearsay,
     Immediate,
     Outgoing,
-    Promise,
     Readable,
+    SendAfterSync,
+    SendNow,
     TraceEvent,
 )
 
@@ -51,11 +51,11 @@ class Step(Struct):
 
     def send_after_sync(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
         """Queue a frame to be sent once this step's writes are durable."""
-        self.after.append(Promise(to, pack(channel, payload)))
+        self.after.append(SendAfterSync(to, pack(channel, payload)))
 
     def send(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
         """Queue a frame to be sent immediately. It must not depend on this step's writes."""
-        self.now.append(Hearsay(to, pack(channel, payload)))
+        self.now.append(SendNow(to, pack(channel, payload)))
 
     def check(self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]) -> None:
         self.now.append(CheckBodies(token, bodies, ids))

@@ -30,7 +30,7 @@ class DiskBatch(Struct, frozen=True):
     guard: bytes | None = None
 
 
-class Promise(Struct, frozen=True):
+class SendAfterSync(Struct, frozen=True):
     """A frame that depends on this node's durable state, such as a vote or an acknowledgement. It
     is sent only after the sync.
     """
@@ -40,7 +40,7 @@ class Promise(Struct, frozen=True):
     frame: bytes
 
 
-class Hearsay(Struct, frozen=True):
+class SendNow(Struct, frozen=True):
     """A frame that may be sent before the sync because it claims nothing about this node: client
     transactions, requests and certified data.
     """
@@ -111,8 +111,8 @@ class Halt(Struct, frozen=True):
     sentence: str
 
 
-Immediate: TypeAlias = Hearsay | CheckBodies | Readable | Halt
-Outgoing: TypeAlias = Promise | Hearsay | CheckBodies | Reply | Readable | Halt
+Immediate: TypeAlias = SendNow | CheckBodies | Readable | Halt
+Outgoing: TypeAlias = SendAfterSync | SendNow | CheckBodies | Reply | Readable | Halt
 
 
 class TraceEvent(Struct, frozen=True):

@@ -12,10 +12,10 @@ from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.raft import Raft, jitter_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import EngineName
-from tallystick.node.core.non_voter import Bystander
-from tallystick.node.core.recovery import forgotten
+from tallystick.node.core.non_voter import NonVoterEngine
+from tallystick.node.core.recovery import damaged_voting_record
 
-CULPABLE = frozenset(
+MISBEHAVIOR_EVENTS = frozenset(
     {
         "garbage",
         "bad-proposal",
@@ -44,11 +44,11 @@ def engine_of(
     Raises `OperationalError` if the engine's persisted record cannot be read.
     """
     if setup.me not in setup.vote_keys:
-        return Bystander(setup, restored, now_ms)
+        return NonVoterEngine(setup, restored, now_ms)
     try:
         return _engine_of(name, setup, crypto, restored, now_ms)
     except Refused as refused:
-        raise forgotten(f"consensus record: {refused}") from None
+        raise damaged_voting_record(f"consensus record: {refused}") from None
 
 
 def _engine_of(

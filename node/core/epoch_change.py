@@ -13,13 +13,15 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.batch_forwarder import Forwarding
 from tallystick.node.core.mempool.client_waiters import Submissions
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 
-BYSTANDER_POLL_MS = 200
+NON_VOTER_POLL_MS = 200
 """How often a non-voter polls for final blocks."""
 
 
-def forget_epoch(ledger: Ledger, judging: Judging, pool: Mempool, forwarding: Forwarding) -> None:
+def forget_epoch(
+    ledger: Ledger, judging: ProposalValidator, pool: Mempool, forwarding: Forwarding
+) -> None:
     """Discard the previous epoch's proposals so that their transactions can be proposed again, and
     drop the signatures of validators that left.
     """

@@ -40,22 +40,22 @@ class Held(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag
     signature: SignatureBytes
 
 
-class AskBodies(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
+class BodiesRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
     ids: Annotated[tuple[Id, ...], Meta(max_length=bounds.BODIES_PER_FRAME_MAX)]
 
 
-class GiveBodies(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
+class BodiesResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
     bodies: Annotated[tuple[Raw, ...], Meta(max_length=bounds.BODIES_PER_FRAME_MAX)]
 
 
-BodyMessage: TypeAlias = Forward | Held | AskBodies | GiveBodies
+BodyMessage: TypeAlias = Forward | Held | BodiesRequest | BodiesResponse
 BODY_MESSAGE: Codec[BodyMessage] = Codec(BodyMessage, bytes_max=bounds.BODIES_FRAME_BYTES_MAX)
 
 
 # -- Catch-up --------------------------------------------------------------------------------------
 
 
-class AskBlocks(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
+class BlocksRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=1):
     """Requests final blocks starting at `height`, as many as fit in one response."""
 
     height: U64
@@ -80,24 +80,24 @@ class Blocks(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, t
     certificate: Certificate | None
 
 
-class AskBlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
+class BlockDataRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=3):
     """Requests a non-final ancestor block that the sender is missing."""
 
     link: Hash
 
 
-class GiveBlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
+class BlockDataResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=4):
     data: Annotated[bytes, Meta(max_length=bounds.CONSENSUS_MESSAGE_BYTES_MAX)]
 
 
 # -- Joining from a snapshot -----------------------------------------------------------------------
 
 
-class AskHorizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
+class HorizonRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
     """Requests the receiver's pruning boundary, where a ledger downloaded from it would start."""
 
 
-class GiveHorizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
+class HorizonResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
     """The sender's pruning boundary, or None if it is unpruned, with the epoch transitions that
     lead to the first block above it.
     """
@@ -106,7 +106,7 @@ class GiveHorizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
 
 
-class AskOutlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
+class OutlinesRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
     """Requests block outlines from `height` up to at most `last`, as many as fit in one
     response.
     """
@@ -148,7 +148,7 @@ class Outlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     """The next validator set, if the last block closes an epoch."""
 
 
-class AskState(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
+class StateRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
     """Requests chunk `number` of the state after block `height`. If both are 0, requests the first
     chunk of the state after the last final block.
     """
@@ -189,7 +189,7 @@ class StateGone(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     height: U64
 
 
-class NotNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
+class RetryLater(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=10):
     """The sender is rate-limiting snapshot requests to prioritize settlement. Retry after
     `wait_ms`.
     """
@@ -198,7 +198,7 @@ class NotNow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, t
 
 
 class BelowSnapshot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
-    """A response to `AskBlocks` or `AskOutlines`: the sender has the requested data only from
+    """A response to `BlocksRequest` or `OutlinesRequest`: the sender has the requested data only from
     height `whole_from` onward.
     """
 
@@ -208,18 +208,18 @@ class BelowSnapshot(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
 
 CatchUpMessage: TypeAlias = (
-    AskBlocks
+    BlocksRequest
     | Blocks
-    | AskBlockData
-    | GiveBlockData
-    | AskHorizon
-    | GiveHorizon
-    | AskOutlines
+    | BlockDataRequest
+    | BlockDataResponse
+    | HorizonRequest
+    | HorizonResponse
+    | OutlinesRequest
     | Outlines
-    | AskState
+    | StateRequest
     | StateChunk
     | StateGone
-    | NotNow
+    | RetryLater
     | BelowSnapshot
 )
 CATCH_UP_MESSAGE: Codec[CatchUpMessage] = Codec(CatchUpMessage, bytes_max=bounds.FRAME_BYTES_MAX)

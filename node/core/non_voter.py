@@ -12,7 +12,7 @@ from tallystick.network.wire.ids import Height, View
 NEVER_MS = 2**62
 
 
-class Bystander:
+class NonVoterEngine:
     """A `consensus.engine_api.Engine` for non-voters, which accepts all events and returns no effects."""
 
     __slots__ = ("_height", "_members", "_setup", "_since_ms", "_view")

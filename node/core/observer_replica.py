@@ -30,9 +30,9 @@ from tallystick.node.core.events import (
 )
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CATCH_UP_MESSAGE, BelowSnapshot, Blocks
-from tallystick.node.core.outage_timers import Moments
+from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.ports import Store, VerifyVote
-from tallystick.node.core.stall_diagnosis import around
+from tallystick.node.core.stall_diagnosis import refine_stall
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
 from tallystick.node.core.sync.ledger_reader import LedgerReader
@@ -70,7 +70,7 @@ class Follower:
         self._clock = TimeOfDay(final_ms=now_ms)
         self._poll_ms = now_ms
         self._moved_ms = now_ms
-        self._moments = Moments.of(me, self.ledger.members.ids, self.ledger.height, now_ms)
+        self._moments = StallTimes.of(me, self.ledger.members.ids, self.ledger.height, now_ms)
 
     def handle(self, event: Event, now_ms: int) -> Effects:
         """Process one event and return its effects. A mismatch with a certified result is reported
@@ -190,4 +190,4 @@ class Follower:
         what = "the next certified block" if up else f"a connection to one of {names(down)}"
         since_ms = self._moved_ms + self.ledger.genesis.parameters.idle_block_ms
         waiting = Waiting(phase, up or down, 1, since_ms, self.ledger.height + 1, what)
-        return around(waiting, self._moments, None, self.catch_up, list(up), self.halted)
+        return refine_stall(waiting, self._moments, None, self.catch_up, list(up), self.halted)

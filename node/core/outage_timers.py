@@ -11,7 +11,7 @@ from tallystick.network.wire.ids import NodeId
 
 
 @dataclass(slots=True)
-class Moments:
+class StallTimes:
     """The start times of ongoing stall conditions, measured in `now_ms`."""
 
     me: NodeId
@@ -26,7 +26,7 @@ class Moments:
     behind_since_ms: int = 0
 
     @classmethod
-    def of(cls, me: NodeId, members: Iterable[NodeId], height: int, now_ms: int) -> "Moments":
+    def of(cls, me: NodeId, members: Iterable[NodeId], height: int, now_ms: int) -> "StallTimes":
         return cls(me, height, {member: now_ms for member in members if member != me})
 
     def up(self, peer: NodeId) -> None:

@@ -20,7 +20,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, block_of, describe
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import GuardRecord, VerifyVote, VoteSigner
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 
 
 class Crypto:
@@ -56,7 +56,7 @@ def setup_of(ledger: Ledger, me: NodeId) -> engine_api.Setup:
     )
 
 
-def restored(ledger: Ledger, judging: Judging, guard: GuardRecord) -> engine_api.Restored:
+def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> engine_api.Restored:
     """Load the engine's persisted state, and pass its non-final blocks to `judging` as well.
 
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
@@ -73,7 +73,9 @@ def restored(ledger: Ledger, judging: Judging, guard: GuardRecord) -> engine_api
         try:
             data = BLOCK_DATA.decode(value)
         except Refused as refused:
-            raise forgotten(f"block {key[1:].hex()}, stored before a vote: {refused}") from None
+            raise damaged_voting_record(
+                f"block {key[1:].hex()}, stored before a vote: {refused}"
+            ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
             judging.hold(Link(key[1:]), data, needed=True)
             blocks.append(block_of(data))
@@ -146,7 +148,7 @@ def guard_to_repeat(ledger: Ledger, guard: GuardRecord) -> bytes | None:
     return in_database if guard.read() != in_database else None
 
 
-def forgotten(what: str) -> OperationalError:
+def damaged_voting_record(what: str) -> OperationalError:
     """Return the error for a damaged voting record, which cannot be recovered from other nodes."""
     return OperationalError(
         f"this node's voting record is damaged ({what}). A validator that may have forgotten a "
@@ -159,4 +161,4 @@ def _sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence if record is not None else 0
     except Refused as refused:
-        raise forgotten(f"double-sign guard record: {refused}") from None
+        raise damaged_voting_record(f"double-sign guard record: {refused}") from None

@@ -18,8 +18,8 @@ from tallystick.node.core import recovery
 from tallystick.node.core.block_time import TimeOfDay
 from tallystick.node.core.effect_collector import Durable, Step
 from tallystick.node.core.effects import Effects, Halt, TraceEvent
-from tallystick.node.core.engine_factory import CULPABLE, engine_of
-from tallystick.node.core.epoch_change import BYSTANDER_POLL_MS, forget_epoch, refuse_all
+from tallystick.node.core.engine_factory import MISBEHAVIOR_EVENTS, engine_of
+from tallystick.node.core.epoch_change import NON_VOTER_POLL_MS, forget_epoch, refuse_all
 from tallystick.node.core.events import (
     BodiesChecked,
     BodyVerdict,
@@ -46,23 +46,23 @@ from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.prechecks import pool_of
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlocks,
     BelowSnapshot,
+    BlockDataResponse,
     Blocks,
-    GiveBlockData,
+    BlocksRequest,
 )
-from tallystick.node.core.outage_timers import Moments
+from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
-from tallystick.node.core.proposals.block_builder import Proposing
+from tallystick.node.core.proposals.block_builder import BlockBuilder
 from tallystick.node.core.proposals.censorship_detection import Fairness
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.status import NodeStatus
-from tallystick.node.core.status_report import status_of, tell_clock
-from tallystick.node.core.sync.block_server import Served
+from tallystick.node.core.status_report import report_clock_skew, status_of
+from tallystick.node.core.sync.block_server import CatchUpServer
 from tallystick.node.core.sync.catch_up import CatchUp, looked_up
 from tallystick.node.core.sync.checkpoints import Checkpoints
-from tallystick.node.core.sync.evidence_store import EvidenceKept
+from tallystick.node.core.sync.evidence_store import EvidenceStore
 from tallystick.node.core.sync.fetcher import ask_for_missing
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.core.sync.quorum_reads import QuorumReads
@@ -87,14 +87,14 @@ class Replica:
         self.reader = LedgerReader(self.ledger)
         self.pool = pool = pool_of(self.ledger, self.me)
         self.clock = clock = TimeOfDay(final_ms=now_ms)
-        self.judging = judging = Judging(self.ledger, pool, clock)
+        self.judging = judging = ProposalValidator(self.ledger, pool, clock)
         self.intake = Intake(self.ledger, pool, signer, verify, clock, judging.rests_on)
         self._batches = self.intake.batches
-        self.proposing = Proposing(self.me, self.ledger, pool, clock, self.intake.raises)
+        self.proposing = BlockBuilder(self.me, self.ledger, pool, clock, self.intake.raises)
         self.catch_up = CatchUp(self.ledger, verify)
         self.checkpoints = Checkpoints(self.ledger, signer, verify)
-        self._served = Served()
-        self._evidence = EvidenceKept(store)
+        self._served = CatchUpServer()
+        self._evidence = EvidenceStore(store)
         self.reads = QuorumReads(now_ms)
         self.peers = Peers()
         self.halted: str | None = None
@@ -147,7 +147,7 @@ class Replica:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
         self._epoch, self._work = ledger.members.epoch, (0, 0, 0)
-        self.moments = Moments.of(self.me, ledger.members.ids, ledger.height, now_ms)
+        self.moments = StallTimes.of(self.me, ledger.members.ids, ledger.height, now_ms)
         self.peers.epoch_of(ledger.members.ids)
         self.fairness = Fairness.of(self.pool, ledger.genesis.parameters)
         engine, setup = ledger.genesis.engine, recovery.setup_of(ledger, self.me)
@@ -244,7 +244,7 @@ class Replica:
         if self.reads.waits:
             self._serve_readers(now_ms)
         if not self.votes and not self.catch_up.wants:
-            self.catch_up.poll(now_ms + BYSTANDER_POLL_MS)
+            self.catch_up.poll(now_ms + NON_VOTER_POLL_MS)
         if judging.lacks or self.catch_up.wants:
             on_its_way, step = self.intake.members.is_being_checked, self._step
             ask_for_missing(judging, self.catch_up, on_its_way, now_ms, self.peers, step)
@@ -271,7 +271,7 @@ class Replica:
             self._arrived = self.pool.arrived
             self._batches.submissions.sweep()
             self._served.snapshots.sweep(now_ms)
-            tell_clock(self.clock, self.ledger, now_ms, self._step)
+            report_clock_skew(self.clock, self.ledger, now_ms, self._step)
 
     def _retry_validation(self, now_ms: int) -> None:
         for judged in self.judging.retry(now_ms, self._step):
@@ -326,11 +326,11 @@ class Replica:
                 bodies = self.catch_up.on_blocks(blocks) if self.catch_up.owes(peer) else None
                 if bodies is not None:
                     self._check_for_catch_up(bodies, now_ms)
-            case GiveBlockData(encoded):
+            case BlockDataResponse(encoded):
                 if self.judging.given(encoded):
                     self._retry_validation(now_ms)
             case asked:
-                ahead = isinstance(asked, AskBlocks) and asked.height > self.ledger.height + 1
+                ahead = isinstance(asked, BlocksRequest) and asked.height > self.ledger.height + 1
                 if ahead and peer in self.ledger.members:
                     self.catch_up.hint(peer, now_ms)  # it has blocks that we are missing
                 self._served.answer(asked, peer, self.ledger, self.judging, now_ms, self._step)
@@ -381,7 +381,7 @@ class Replica:
         match effect:
             case engine_api.Trace(name, facts):
                 step.trace_events.append(TraceEvent(name, facts))
-                if name in CULPABLE:
+                if name in MISBEHAVIOR_EVENTS:
                     step.trace("peer-garbage", peer=facts["sender"], reason=name)
             case engine_api.SendMessage(message, to, after_sync):
                 if after_sync:
@@ -446,7 +446,7 @@ class Replica:
         target = self.catch_up.target
         if target is None or target.height <= self.ledger.height:
             return None
-        if not self.judging.stand_on(target.link, now_ms, self._step):
+        if not self.judging.execute_with_ancestors(target.link, now_ms, self._step):
             return None
         self._became_final(self.ledger.apply_up_to(target), now_ms, voted=True)
         return engine_api.CaughtUp(target)

@@ -10,15 +10,15 @@ from dataclasses import replace
 from tallystick.consensus.stall_status import Phase, Waiting, names
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.block_time import shown
-from tallystick.node.core.outage_timers import Moments
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.outage_timers import StallTimes
+from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
-def around(
+def refine_stall(
     waiting: Waiting,
-    moments: Moments,
-    judging: Judging | None,
+    moments: StallTimes,
+    judging: ProposalValidator | None,
     catch_up: CatchUp,
     peers: list[NodeId],
     halted: str | None,
@@ -65,14 +65,14 @@ _TOO_LATE = (
     "operator action: every connected member has pruned the next block; stop the node and run "
     "`tallystick ledger repair --from-snapshot`"
 )
-PUT_OUT = (
+REMOVED_FROM_VALIDATORS = (
     "operator action: this node was removed from the validator set, and its id and keys "
     "cannot be reused; the bank must rejoin under a spare id or as a new member"
 )
 _READ_DIAGNOSIS = "operator action: the node has halted; read its diagnosis before restarting it"
 
 
-def _judgement(waiting: Waiting, judging: Judging, peers: list[NodeId]) -> Waiting:
+def _judgement(waiting: Waiting, judging: ProposalValidator, peers: list[NodeId]) -> Waiting:
     """Return the reason why the leader's block has not been validated yet."""
     asked = judging.last_asked(peers)
     whom = () if asked is None else (asked,)

@@ -7,19 +7,19 @@ from dataclasses import replace
 
 from tallystick.consensus.engine_api import EngineStatus
 from tallystick.consensus.stall_status import Phase
-from tallystick.node.core.allowed_peers import was_put_out
+from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.block_time import TimeOfDay, clock_alarm
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.outage_timers import Moments
+from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
-from tallystick.node.core.proposals.validation import Judging
-from tallystick.node.core.stall_diagnosis import PUT_OUT, around
+from tallystick.node.core.proposals.validation import ProposalValidator
+from tallystick.node.core.stall_diagnosis import REMOVED_FROM_VALIDATORS, refine_stall
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
-def tell_clock(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> None:
+def report_clock_skew(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> None:
     """Alert the operator when this machine's clock diverges from block time, and again when it
     recovers.
     """
@@ -30,10 +30,10 @@ def tell_clock(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> Non
 def status_of(
     engine: EngineStatus,
     ledger: Ledger,
-    judging: Judging,
+    judging: ProposalValidator,
     catch_up: CatchUp,
     peers: Peers,
-    moments: Moments,
+    moments: StallTimes,
     clock: TimeOfDay,
     pool_size: int,
     halted: str | None,
@@ -41,9 +41,11 @@ def status_of(
     """Return a validator's status. Times are converted from the monotonic clock to wall-clock
     time.
     """
-    waiting = around(engine.waiting, moments, judging, catch_up, peers.members, halted)
-    if moments.me not in ledger.members and was_put_out(ledger, moments.me):
-        waiting = replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=PUT_OUT)
+    waiting = refine_stall(engine.waiting, moments, judging, catch_up, peers.members, halted)
+    if moments.me not in ledger.members and was_removed(ledger, moments.me):
+        waiting = replace(
+            waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
+        )
     down = moments.down_since_ms.items()
     return NodeStatus(
         node=moments.me,

@@ -29,7 +29,7 @@ AGAIN = {
 READY = "ready"
 
 
-class Aside:
+class StagingFolder:
     """A staging folder inside the data folder, in which a replacement ledger is built."""
 
     def __init__(self, folder: Folder, name: str) -> None:

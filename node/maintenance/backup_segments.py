@@ -79,7 +79,7 @@ def framed(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
     yield bytes(4) + whole.digest()
 
 
-class Unframing:
+class BackupStreamDecoder:
     """Incremental decoder for a node's backup response. `finish` raises an error if the end marker
     is missing.
     """

@@ -16,21 +16,21 @@ from tallystick.network.wire.frames import Channel, pack, unpack
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlocks,
-    AskHorizon,
-    AskOutlines,
-    AskState,
     BelowSnapshot,
     Blocks,
+    BlocksRequest,
     CatchUpMessage,
-    GiveHorizon,
-    NotNow,
+    HorizonRequest,
+    HorizonResponse,
     Outlines,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
     StateGone,
+    StateRequest,
 )
 
-PATIENCE_SECONDS = 5.0
+PEER_TIMEOUT_SECONDS = 5.0
 """Timeout for a response and for the first connection. Validators send 16 MB/s and reconnect every
 few seconds.
 """
@@ -55,26 +55,26 @@ def answers(question: CatchUpMessage, message: CatchUpMessage) -> bool:
     request.
     """
     match question:
-        case AskBlocks(height):
+        case BlocksRequest(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height
-        case AskHorizon():
-            return isinstance(message, GiveHorizon | NotNow)
-        case AskOutlines(height, _):
+        case HorizonRequest():
+            return isinstance(message, HorizonResponse | RetryLater)
+        case OutlinesRequest(height, _):
             same = isinstance(message, Outlines | BelowSnapshot) and message.height == height
-            return same or isinstance(message, NotNow)
-        case AskState(0, 0):
-            return isinstance(message, NotNow) or (
+            return same or isinstance(message, RetryLater)
+        case StateRequest(0, 0):
+            return isinstance(message, RetryLater) or (
                 isinstance(message, StateChunk) and message.number == 0
             )
-        case AskState(height, number):
+        case StateRequest(height, number):
             if isinstance(message, StateChunk):
                 return (message.height, message.number) == (height, number)
-            return isinstance(message, NotNow | StateGone)
+            return isinstance(message, RetryLater | StateGone)
     return False
 
 
-class PeerAnswers:
-    """Implementation of `fetching.Sources` over peer connections, which are opened on the first
+class CatchUpClient:
+    """Implementation of `fetching.SnapshotSources` over peer connections, which are opened on the first
     call to `members`.
     """
 
@@ -88,7 +88,7 @@ class PeerAnswers:
 
     async def members(self) -> list[NodeId]:
         """Return the sorted ids of the connected validators, or an empty list if none connects
-        within `PATIENCE_SECONDS`.
+        within `PEER_TIMEOUT_SECONDS`.
         """
         if self._links is None:
             self._links = self._open()
@@ -96,14 +96,14 @@ class PeerAnswers:
             await self._links.start()
             await self._gather()
         try:
-            await asyncio.wait_for(self._somebody.wait(), PATIENCE_SECONDS)
+            await asyncio.wait_for(self._somebody.wait(), PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return []
         return sorted(self._up)
 
     async def _gather(self) -> None:
         try:
-            await asyncio.wait_for(self._somebody.wait(), PATIENCE_SECONDS)
+            await asyncio.wait_for(self._somebody.wait(), PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return
         await asyncio.sleep(GATHER_SECONDS)
@@ -117,7 +117,7 @@ class PeerAnswers:
         frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(question))
         self._links.send(peer, frame, promise=False)
         try:
-            return await asyncio.wait_for(self._answer, PATIENCE_SECONDS)
+            return await asyncio.wait_for(self._answer, PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return None
 
@@ -156,7 +156,7 @@ class PeerBlocks:
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
-        self.answers = PeerAnswers(open_links)
+        self.answers = CatchUpClient(open_links)
         self._turn = 0
 
     async def ask(self, height: int) -> Blocks | None:
@@ -167,7 +167,7 @@ class PeerBlocks:
         if not members:
             return None
         self._turn += 1
-        answer = await self.answers.ask(members[self._turn % len(members)], AskBlocks(height))
+        answer = await self.answers.ask(members[self._turn % len(members)], BlocksRequest(height))
         return answer if isinstance(answer, Blocks) else None
 
     async def close(self) -> None:

@@ -36,7 +36,7 @@ class FollowingStatus(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Findings:
+class ObserverStatus:
     """The observer's lag, progress and divergence status. Implements `node.api.ports.AuditView`."""
 
     lag_ms: int
@@ -59,22 +59,22 @@ class Observer:
         self._lagging = False
         self._looking: asyncio.Task[None] | None = None
 
-    def findings(self) -> Findings:
+    def findings(self) -> ObserverStatus:
         """Return the current lag, number of executed blocks and divergence, if any."""
         status = self._status()
         lag_ms = max(0, self._clock() - status.block_time_ms)
-        return Findings(lag_ms, status.blocks_executed, status.halted)
+        return ObserverStatus(lag_ms, status.blocks_executed, status.halted)
 
     async def start(self) -> None:
         """Start monitoring the lag."""
-        self._looking = in_background(self._look_for_ever(), "observer-lag")
+        self._looking = in_background(self._monitor_lag(), "observer-lag")
 
     async def stop(self) -> None:
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.gather(self._looking, return_exceptions=True)
 
-    async def _look_for_ever(self) -> None:
+    async def _monitor_lag(self) -> None:
         while True:
             self.look()
             await asyncio.sleep(LOOK_SECONDS)
@@ -92,7 +92,7 @@ class Observer:
                 height=self._status().height,
             )
 
-    async def wait_beyond_repair(self, wait_halted: Callable[[], Awaitable[str]]) -> str:
+    async def wait_for_fatal_halt(self, wait_halted: Callable[[], Awaitable[str]]) -> str:
         """Wait for a halt that must end the process, and return its reason. A divergence is logged
         instead, and this call then never returns.
         """

@@ -5,7 +5,7 @@ waiters.
 import asyncio
 
 
-class Arrivals:
+class FinalBlockNotifier:
     """Notifies waiters of the next final block through one shared future. Call all methods on the
     event loop thread.
     """

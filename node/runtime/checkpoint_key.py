@@ -45,7 +45,7 @@ class FileCheckpointSigner:
         self._key = None
 
 
-class Keys:
+class NodeSigners:
     """A node's vote signer and checkpoint signer, grouped so that both can be disabled together."""
 
     def __init__(self, vote: FileVoteSigner, checkpoint: FileCheckpointSigner | None) -> None:

@@ -20,7 +20,7 @@ long, so a network-wide correction reaches them together.
 LOOK_EVERY_MS: Final = 10
 """Minimum interval between comparisons of the system clock with the monotonic clock."""
 
-SAME_MS: Final = 5
+CLOCK_TOLERANCE_MS: Final = 5
 """Differences up to this size are treated as measurement noise and not as a clock change."""
 
 
@@ -81,14 +81,14 @@ class WallClock:
         correction is harmless.
         """
         off_ms = (self._wall_ns() - steady_ns - self._base_ns) // 1_000_000 - self.ahead_ms
-        if abs(off_ms) <= SAME_MS:
+        if abs(off_ms) <= CLOCK_TOLERANCE_MS:
             self._pending_ms = 0
         elif off_ms * self._pending_ms <= 0:
             self._pending_ms, self._pending_since_ns = off_ms, steady_ns
         elif abs(off_ms) < abs(self._pending_ms):
             self._pending_ms = off_ms
         if (
-            abs(self._pending_ms) > SAME_MS
+            abs(self._pending_ms) > CLOCK_TOLERANCE_MS
             and steady_ns >= self._pending_since_ns + HOLD_MS * 1_000_000
         ):
             self.ahead_ms += self._pending_ms

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import OperationalError
 _log = structlog.get_logger("configuration")
 
 
-class Rereading:
+class ConfigReloader:
     """Background service that handles configuration reload requests while the node runs."""
 
     def __init__(self, prepare: Callable[[], Callable[[], dict[str, object]]]) -> None:

@@ -29,7 +29,7 @@ RESERVE_BYTES: Final = 64 * 1024
 """Reserved space, enough for the error, the status and about 100 trace events."""
 
 
-def reserve_room(folder: Path) -> None:
+def reserve_space(folder: Path) -> None:
     """Reserve space in `folder`, so that a short bundle can be written there even when the disk is full. Raises
     `OSError` if that much space is not free."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -33,7 +33,7 @@ FREE_BYTES_MIN: Final = 2 * 1024 * 1024
 """Free space below which the disk is reported as full. This is half of what LevelDB's next log
 needs, so a halt is imminent.
 """
-LOOK_SECONDS: Final = 5.0
+CHECK_INTERVAL_SECONDS: Final = 5.0
 """Interval between checks of the data folder."""
 
 _log = structlog.get_logger("disk")
@@ -75,19 +75,19 @@ class DiskHealth:
         """Start checking the folder periodically, on a separate thread so that a hung disk cannot
         block the event loop.
         """
-        threading.Thread(target=self._look_on, name="disk-health", daemon=True).start()
+        threading.Thread(target=self._monitor, name="disk-health", daemon=True).start()
 
     async def stop(self) -> None:
         self._ending.set()
 
-    def _look_on(self) -> None:
+    def _monitor(self) -> None:
         while not self._ending.is_set():
             self.look()
-            self._ending.wait(LOOK_SECONDS)
+            self._ending.wait(CHECK_INTERVAL_SECONDS)
 
     def look(self) -> None:
         """Check the folder once, and log when a disk problem starts or ends."""
-        self._folder_trouble = self._look_at_folder()
+        self._folder_trouble = self._check_folder()
         now = self.troubles()
         if bool(now) != bool(self._reported):
             if now:
@@ -96,7 +96,7 @@ class DiskHealth:
                 _log.info("the disk is well again")
         self._reported = now
 
-    def _look_at_folder(self) -> str | None:
+    def _check_folder(self) -> str | None:
         try:
             found = os.statvfs(self._folder)
         except OSError as error:

@@ -59,7 +59,7 @@ class DurableGuard(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class GroupCommit:
     """The result of one group commit: the tokens that identify its batches, and its duration."""
 
     tokens: tuple[int, ...]
@@ -70,7 +70,7 @@ class BatchWriter(Protocol):
     """The disk writer interface that the driver uses."""
 
     def start(
-        self, on_written: Callable[[Written], None], on_error: Callable[[Exception], None]
+        self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
         """Start the writer. `on_written` is called on the event loop with batch tokens in
         `hand_over` order. No callbacks follow `on_error`.
@@ -110,11 +110,11 @@ class DiskWriter:
         self._marks: dict[int, int] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ended: asyncio.Event | None = None
-        self._on_written: Callable[[Written], None] = lambda written: None
+        self._on_written: Callable[[GroupCommit], None] = lambda written: None
         self._on_error: Callable[[Exception], None] = lambda error: None
 
     def start(
-        self, on_written: Callable[[Written], None], on_error: Callable[[Exception], None]
+        self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._ended = asyncio.Event()
@@ -145,15 +145,15 @@ class DiskWriter:
                 began = time.perf_counter()
                 with self._timed():
                     self._write(batches)
-                written = Written(
+                written = GroupCommit(
                     tuple(batch.token for batch in batches), time.perf_counter() - began
                 )
-                _tell(loop, self._durable, written)
+                _call_on_loop(loop, self._durable, written)
             self._sync_guard()
         except Exception as error:  # noqa: BLE001  # whatever it is, nothing after it is durable
-            _tell(loop, self._on_error, error)
+            _call_on_loop(loop, self._on_error, error)
         finally:
-            _tell(loop, present(self._ended, "the disk writer was never started").set)
+            _call_on_loop(loop, present(self._ended, "the disk writer was never started").set)
 
     def _next(self) -> list[DiskBatch]:
         """Wait for at least one batch and return the queued batches, or an empty list if the thread
@@ -219,7 +219,7 @@ class DiskWriter:
             if self._guard_due_s is None:
                 self._guard_due_s = time.monotonic() + self._guard_sync_s
 
-    def _durable(self, written: Written) -> None:
+    def _durable(self, written: GroupCommit) -> None:
         """Release the staged copies of durable batches, then report their tokens. Runs on the event
         loop.
         """
@@ -228,7 +228,9 @@ class DiskWriter:
         self._on_written(written)
 
 
-def _tell(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *facts: object) -> None:
+def _call_on_loop(
+    loop: asyncio.AbstractEventLoop, call: Callable[..., object], *facts: object
+) -> None:
     try:
         loop.call_soon_threadsafe(call, *facts)
     except RuntimeError:

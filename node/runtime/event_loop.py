@@ -29,11 +29,11 @@ from tallystick.node.core.effects import (
     DiskBatch,
     Effects,
     Halt,
-    Hearsay,
     Outgoing,
-    Promise,
     Readable,
     Reply,
+    SendAfterSync,
+    SendNow,
     TraceEvent,
 )
 from tallystick.node.core.events import (
@@ -51,21 +51,21 @@ from tallystick.node.core.events import (
     Wait,
 )
 from tallystick.node.core.ports import Pairs
-from tallystick.node.runtime.block_waiters import Arrivals
+from tallystick.node.runtime.block_waiters import FinalBlockNotifier
 from tallystick.node.runtime.clock import Clock
 from tallystick.node.runtime.crash_report import TRACE_EVENTS_MAX, write_diagnosis, write_in_time
-from tallystick.node.runtime.disk_writer import BatchWriter, Written
+from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
 from tallystick.node.runtime.leadership import Leadership
 from tallystick.node.runtime.signature_workers import SLICE, Verifiers
 from tallystick.node.runtime.telemetry import Telemetry
-from tallystick.node.runtime.timer import WakeUp
+from tallystick.node.runtime.timer import DeadlineTimer
 
 SUBMISSIONS_MAX = 8_192
 """Maximum concurrent submissions awaiting a response. Each holds a future and a client
 connection.
 """
 
-LAST_WORD_SECONDS = 2.0
+STATUS_GRACE_SECONDS = 2.0
 """Extra time that a timed-out submission waits for the core to report its progress, enough for a
 few synced writes.
 """
@@ -172,12 +172,12 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self.leadership = Leadership(
             self._step, lambda: replica.leads, self._tokens, self._why_not_running
         )
-        self.arrivals = Arrivals()
-        self.log_anew()
+        self.arrivals = FinalBlockNotifier()
+        self.rebind_logger()
         self._checks: asyncio.Queue[CheckBodies] = asyncio.Queue()
         self._checkers: list[asyncio.Task[None]] = []
         self._trace: deque[tuple[int, TraceEvent]] = deque(maxlen=TRACE_EVENTS_MAX)
-        self._wake_up = WakeUp(clock.steady_ms, lambda: self._step(Tick()))
+        self._wake_up = DeadlineTimer(clock.steady_ms, lambda: self._step(Tick()))
         telemetry.watch(
             "clock_ahead_seconds",
             "Local clock minus ledger time, in seconds.",
@@ -278,7 +278,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             return replace(status, halted=self._halted)
         return status
 
-    def log_anew(self) -> None:
+    def rebind_logger(self) -> None:
         """Rebind the trace logger after a change of log level. The logger is cached because a lazy
         logger would be rebuilt for every trace event.
         """
@@ -340,7 +340,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._pending.append(_Pending(batch.token, list(held)))
         self._writer.hand_over(batch)
 
-    def _on_written(self, written: Written) -> None:
+    def _on_written(self, written: GroupCommit) -> None:
         """Handle a completed write: send each batch's held messages in order, and notify the
         core.
         """
@@ -364,9 +364,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         if not self._running:
             return  # halted in the middle of this step
         match outgoing:
-            case Promise(to, frame):
+            case SendAfterSync(to, frame):
                 self._network.send(to, frame, promise=True)
-            case Hearsay(to, frame):
+            case SendNow(to, frame):
                 self._network.send(to, frame, promise=False)
             case CheckBodies():
                 self._checks.put_nowait(outgoing)
@@ -404,7 +404,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         done, _ = await asyncio.wait((future,), timeout=timeout_s)
         if not done:
             self._step(ClientGone(token))  # the core answers with what is durable so far
-            done, _ = await asyncio.wait((future,), timeout=LAST_WORD_SECONDS)
+            done, _ = await asyncio.wait((future,), timeout=STATUS_GRACE_SECONDS)
         if not done:
             raise OperationalError(
                 "timed out waiting for the node to report the submission's status"

@@ -15,7 +15,7 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Ready
 from tallystick.node.core.events import ClientGone, Event, HandOver, ReadAtQuorum
-from tallystick.node.runtime.upgrade_readiness import Readiness
+from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
 
 READS_MAX = 8_192
 """Maximum concurrent quorum reads. The core serves all of them with one request to the other
@@ -32,7 +32,7 @@ HAND_OVER_SECONDS = 2.0
 stopping node exits without transferring.
 """
 
-HAND_OVER_LOOK_S = 0.005
+TRANSFER_POLL_S = 0.005
 """Polling interval during a leadership transfer. Polling is acceptable because a process transfers
 leadership about once in its lifetime.
 """
@@ -58,7 +58,7 @@ class Leadership:
         self._tokens = tokens
         self._why_not = why_not
         self._reads: dict[int, asyncio.Future[None]] = {}
-        self.readiness: Readiness | None = None
+        self.readiness: ReadinessSigner | None = None
         """Signs readiness for a protocol level, or None if this node cannot sign."""
 
     async def read_at_quorum(self, timeout_s: float = READ_SECONDS) -> None:
@@ -108,10 +108,10 @@ class Leadership:
         if not self._leads():
             raise Refused(RejectReason.NOT_LEADER)
         self._step(HandOver(to))
-        looks = int(timeout_s / HAND_OVER_LOOK_S)
+        looks = int(timeout_s / TRANSFER_POLL_S)
         while self._leads() and looks:
             looks -= 1
-            await asyncio.sleep(HAND_OVER_LOOK_S)
+            await asyncio.sleep(TRANSFER_POLL_S)
         return not self._leads()
 
     async def ready_for(self, level: int) -> Ready:

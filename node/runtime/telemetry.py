@@ -17,7 +17,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from tallystick.node.core.effects import TraceEvent
-from tallystick.node.runtime.disk_writer import Written
+from tallystick.node.runtime.disk_writer import GroupCommit
 from tallystick.node.runtime.signature_workers import CheckCounters
 from tallystick.server.process.log_setup import LOG
 from tallystick.server.process.metrics import ProcessMetrics
@@ -35,7 +35,7 @@ class Telemetry:
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
-        self._pulled = _Pulled()
+        self._pulled = _ScrapeTimeCollector()
         self.registry.register(self._pulled)
         ProcessMetrics(self.registry)
         self._settled = self._counter("settled", "Transactions settled in certified blocks.")
@@ -106,7 +106,7 @@ class Telemetry:
             for code, count in rejected.items():
                 self._rejected.labels(str(code)).inc(count)
 
-    def on_written(self, written: Written) -> None:
+    def on_written(self, written: GroupCommit) -> None:
         self._written.inc(len(written.tokens))
         self._syncs.observe(written.sync_seconds)
 
@@ -118,7 +118,7 @@ class Telemetry:
         return Counter(f"tallystick_{name}", documentation, registry=self.registry)
 
 
-class _Pulled(Collector):
+class _ScrapeTimeCollector(Collector):
     """Collector for metrics whose values are read at scrape time."""
 
     def __init__(self) -> None:

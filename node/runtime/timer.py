@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 
-class WakeUp:
+class DeadlineTimer:
     """A timer that calls `ring` on the event loop when its deadline is reached."""
 
     def __init__(self, clock: Callable[[], int], ring: Callable[[], None]) -> None:

@@ -16,7 +16,7 @@ import msgspec
 
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.deadlines import READY_MS_MAX
-from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, NEWEST, level_in, meaning_of
+from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, NEWEST, level_digest, level_in
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Ready
@@ -28,7 +28,7 @@ FILE: Final = "ready.json"
 """Name of the readiness file in the data folder. Older releases ignore it."""
 
 
-class Word(msgspec.Struct, frozen=True):
+class ReadinessStatement(msgspec.Struct, frozen=True):
     """The last readiness statement that this validator signed, as stored on disk."""
 
     level: int
@@ -37,7 +37,7 @@ class Word(msgspec.Struct, frozen=True):
     until_ms: int
 
 
-class Readiness:
+class ReadinessSigner:
     """Signs this validator's readiness statements for protocol upgrades."""
 
     def __init__(self, signer: VoteSigner, ledger: Ledger, folder: Path) -> None:
@@ -67,12 +67,12 @@ class Readiness:
             )
         if self._signer.node not in ledger.members:
             raise Refused(RejectReason.NOT_READY, "this node is not in the current validator set")
-        meaning, until_ms = meaning_of(LEVELS[level]), ledger.time_ms + READY_MS_MAX
-        self._keep(Word(level, meaning.hex(), until_ms))
+        meaning, until_ms = level_digest(LEVELS[level]), ledger.time_ms + READY_MS_MAX
+        self._keep(ReadinessStatement(level, meaning.hex(), until_ms))
         said = ready_message(ledger.chain, ledger.genesis.lane, level, meaning, until_ms)
         return Ready(self._signer.node, until_ms, self._signer.sign(said))
 
-    def _keep(self, word: Word) -> None:
+    def _keep(self, word: ReadinessStatement) -> None:
         """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier
         one.
         """
@@ -95,8 +95,8 @@ class Readiness:
                 RejectReason.NOT_READY, f"cannot save the readiness statement: {error}"
             ) from error
 
-    def _read(self) -> Word | None:
+    def _read(self) -> ReadinessStatement | None:
         try:
-            return msgspec.json.decode(self._path.read_bytes(), type=Word)
+            return msgspec.json.decode(self._path.read_bytes(), type=ReadinessStatement)
         except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
             return None

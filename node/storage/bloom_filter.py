@@ -27,7 +27,7 @@ NAMES_PER_WRITE_MAX: Final = 4_096
 RENEWED_PER_WRITE: Final = 512
 """Existing keys loaded per write while the filter is rebuilt."""
 
-GONE_MIN: Final = 1_000_000
+DELETED_KEYS_MIN: Final = 1_000_000
 """Minimum number of deleted keys before a rebuild. This many cause an unnecessary database read in
 1% of lookups.
 """
@@ -82,7 +82,7 @@ class NameFilter:
         """Start rebuilding the filter if half of the keys have been deleted. Call this only between
         writes, when every key is either durable or yet to be added.
         """
-        if self._cursor is None and self._deleted >= max(GONE_MIN, self._added // 2):
+        if self._cursor is None and self._deleted >= max(DELETED_KEYS_MIN, self._added // 2):
             self._begin()
 
     @property

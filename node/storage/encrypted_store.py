@@ -18,12 +18,17 @@ from typing import Final, Protocol
 from tallystick.network.wire.errors import present
 from tallystick.node.storage.key_encryption_key import KeyEncryption
 from tallystick.node.storage.keyring import Keyring
-from tallystick.node.storage.resident_table import INSIDE, JOURNAL, ResidentTable, in_chunks
+from tallystick.node.storage.resident_table import (
+    INTERNAL_TABLES,
+    JOURNAL,
+    ResidentTable,
+    in_chunks,
+)
 from tallystick.node.storage.row_encryption import (
     ROWS_PER_KEY_MAX,
-    Names,
-    Opener,
-    Sealer,
+    RowDecryptor,
+    RowEncryptor,
+    RowKeyHasher,
     damaged,
     key_number,
 )
@@ -33,13 +38,13 @@ REWRITTEN_ROWS_MAX: Final = 256
 """Maximum rows re-encrypted per write. Takes about 1 ms, so blocks are barely delayed."""
 REWRITTEN_BYTES_MAX: Final = 1024 * 1024
 """Maximum bytes re-encrypted per write. The last row may exceed the limit."""
-PASSED_ROWS_MAX: Final = 4_096
+SCANNED_ROWS_MAX: Final = 4_096
 """Maximum rows scanned per write when searching for rows to re-encrypt."""
 
 _UNKNOWN: Final = object()
 
 
-class Below(Protocol):
+class BackingStore(Protocol):
     """Interface of the underlying database that stores the encrypted rows."""
 
     def get(self, key: bytes) -> bytes | None: ...
@@ -60,14 +65,14 @@ class SealedStore:
 
     def __init__(
         self,
-        below: Below,
+        below: BackingStore,
         ring: Keyring,
         height_tables: frozenset[bytes],
         rows_per_key_max: int = ROWS_PER_KEY_MAX,
         *,
         resident: bytes | None = None,
     ) -> None:
-        """Wrap the database `below`, which is closed with this store. See `sealing.Names` for
+        """Wrap the database `below`, which is closed with this store. See `sealing.RowKeyHasher` for
         `height_tables`. `resident` is the prefix of the table held in memory.
         """
         self._below = below
@@ -80,9 +85,9 @@ class SealedStore:
         """
         self._changing = threading.Lock()
         """Held while the table in memory differs from the disk."""
-        self._names = Names(ring.name_key, height_tables | {JOURNAL})
-        self._opener = Opener(ring.data_keys)
-        self._sealer = Sealer(self._names, self._new_key, rows_per_key_max)
+        self._names = RowKeyHasher(ring.name_key, height_tables | {JOURNAL})
+        self._opener = RowDecryptor(ring.data_keys)
+        self._sealer = RowEncryptor(self._names, self._new_key, rows_per_key_max)
         self._walked_for = 0
         """The value of `retire_below` for which the current re-encryption scan started."""
         self._cursor = b""
@@ -141,10 +146,12 @@ class SealedStore:
     def _durable(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         letter = prefix[:1]
         rows = self._opened(self._below.scan(letter), prefix)
-        if self._letter is None or letter not in (b"", self._letter, *INSIDE):
+        if self._letter is None or letter not in (b"", self._letter, *INTERNAL_TABLES):
             return rows
         table = self._table or self._resident()
-        others = (row for row in rows if row[0][:1] not in INSIDE and not table.holds(row[0]))
+        others = (
+            row for row in rows if row[0][:1] not in INTERNAL_TABLES and not table.holds(row[0])
+        )
         ours = table.frozen()
         if prefix not in (b"", self._letter):
             ours = (row for row in ours if row[0].startswith(prefix))
@@ -179,7 +186,7 @@ class SealedStore:
         # current key.
         retire_below, rewriting = self._ring.retire_below, self._ring.rewriting
         if self._sealer.number < retire_below:
-            self._sealer.leave_key()
+            self._sealer.retire_key()
         pairs = flattened(batches)
         table = None if self._letter is None else self._table or self._resident()
         with self._changing:
@@ -249,7 +256,7 @@ class SealedStore:
         """
         self._ring.rewrap(key_encryption)
 
-    def rewrite_all(self, rows_per_write: int = PASSED_ROWS_MAX) -> Iterator[int]:
+    def rewrite_all(self, rows_per_write: int = SCANNED_ROWS_MAX) -> Iterator[int]:
         """Re-encrypt all rows that use a retired key, yielding the running count after each step.
         Call this on the writer thread.
         """
@@ -277,7 +284,7 @@ class SealedStore:
         old: dict[bytes, bytes | None] = {}
         size, ended = 0, True
         for passed, (hidden, row) in enumerate(self._below.after(self._cursor)):
-            if len(old) == rows_max or size >= REWRITTEN_BYTES_MAX or passed == PASSED_ROWS_MAX:
+            if len(old) == rows_max or size >= REWRITTEN_BYTES_MAX or passed == SCANNED_ROWS_MAX:
                 ended = False
                 break
             self._cursor = hidden

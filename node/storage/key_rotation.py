@@ -23,7 +23,7 @@ SIGNAL: Final = signal.SIGUSR1
 _log = structlog.get_logger("storage")
 
 
-class Rekeying:
+class KeyRotationService:
     """Background service that handles key rotation requests while the node runs."""
 
     def __init__(self, store: SealedStore, keys: Callable[[], Sequence[KeyEncryption]]) -> None:
@@ -40,14 +40,14 @@ class Rekeying:
         self._asked.set()
 
     async def start(self) -> None:
-        if _hears_signals():
+        if _is_main_thread():
             asyncio.get_running_loop().add_signal_handler(SIGNAL, self.ask)
         self._task = in_background(self._serve(), "rekeying")
 
     async def stop(self) -> None:
-        if _hears_signals():
+        if _is_main_thread():
             asyncio.get_running_loop().remove_signal_handler(SIGNAL)
-            not_yet()
+            ignore_rekey_signal()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -74,17 +74,17 @@ class Rekeying:
         return key
 
 
-def not_yet() -> None:
+def ignore_rekey_signal() -> None:
     """Ignore the key rotation signal until a handler is installed.
 
     Call this before locking the data folder. The signal is sent to the lock holder, and must not
     kill a node that is starting or stopping.
     """
-    if _hears_signals():
+    if _is_main_thread():
         signal.signal(SIGNAL, signal.SIG_IGN)
 
 
-def _hears_signals() -> bool:
+def _is_main_thread() -> bool:
     """Return whether this is the main thread, the only one that receives signals. Nodes that run on
     other threads are rotated by calling `ask` directly.
     """

@@ -14,7 +14,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption, KeyInMemory
 
-ANEW: Final = (
+START_OVER_ADVICE: Final = (
     "give an observer an empty data folder, or replace a validator using its spare id; the "
     "ledger is then downloaded from peers"
 )
@@ -84,7 +84,7 @@ def _read(path: Path) -> bytes:
     except FileNotFoundError:
         raise OperationalError(
             f"key file {path} not found. Check the path first. If the key is lost, this node's "
-            f"data cannot be decrypted. Restore the file, or start over: {ANEW}."
+            f"data cannot be decrypted. Restore the file, or start over: {START_OVER_ADVICE}."
         ) from None
     except OSError as error:
         raise OperationalError(f"cannot read the key file {path}: {error.strerror}") from None

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption
-from tallystick.node.storage.key_sources import ANEW
+from tallystick.node.storage.key_sources import START_OVER_ADVICE
 
 FILES: Final = ("keyring", "keyring.copy")
 FORMAT: Final = "tallystick-keyring-1"
@@ -50,11 +50,11 @@ class KeyringDamaged(OperationalError):
         super().__init__(
             f"the keyring in {folder} is damaged: {why}. Restore {' or '.join(FILES)} from a "
             "backup of this folder. Without a backup the data cannot be decrypted, and you "
-            f"must start over: {ANEW}"
+            f"must start over: {START_OVER_ADVICE}"
         )
 
 
-class Head(msgspec.Struct, frozen=True):
+class KeyringHeader(msgspec.Struct, frozen=True):
     """The unencrypted header of a keyring file."""
 
     format: str
@@ -67,7 +67,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    head: Head
+    head: KeyringHeader
     wrapped: bytes
     sealed: bytes
 
@@ -204,7 +204,7 @@ class Keyring:
     def _write(self, ring: _Ring, key_encryption: KeyEncryption) -> None:
         """Write and sync both copies of the keyring in turn, then update the in-memory state."""
         sequence = self._sequence + 1
-        head = Head(FORMAT, sequence, key_encryption.id, _rewriting(ring))
+        head = KeyringHeader(FORMAT, sequence, key_encryption.id, _rewriting(ring))
         ring_key = os.urandom(KEY_BYTES)
         sealed = AESGCM(ring_key).encrypt(_ONCE, _encode(ring), _encode(head))
         data = _encode(_File(head, key_encryption.wrap(ring_key), sealed))
@@ -229,7 +229,7 @@ def is_sealed(folder: Path) -> bool:
         raise OperationalError(f"cannot read {folder}: {error.strerror}") from None
 
 
-def head_of(folder: Path) -> Head:
+def head_of(folder: Path) -> KeyringHeader:
     """Return the header of the newest keyring copy. No key is needed. Raises `OperationalError` if
     neither copy can be read.
     """

@@ -45,7 +45,7 @@ are frequent, because every payment is checked for duplicates.
 FILE_BYTES = 8 * 1024 * 1024
 """Size of one table file. The default of 2 MB would produce a thousand files a day."""
 
-ASK_REPAIR = ". Nothing was changed; run `tallystick ledger repair` to see the recovery options"
+REPAIR_HINT = ". Nothing was changed; run `tallystick ledger repair` to see the recovery options"
 """Suffix of the error for a database that cannot be opened. `tallystick ledger repair` strips it
 from its own output.
 """
@@ -101,8 +101,8 @@ class LevelStore:
         except (plyvel.Error, OSError, OperationalError) as error:
             self._let_go()
             raise OperationalError(
-                f"cannot open the database in {path}: {_words(error)}. Unless the cause is "
-                f"permissions or disk space, its files are damaged{ASK_REPAIR}"
+                f"cannot open the database in {path}: {_error_text(error)}. Unless the cause is "
+                f"permissions or disk space, its files are damaged{REPAIR_HINT}"
             ) from error
 
     def get(self, key: bytes) -> bytes | None:
@@ -113,7 +113,7 @@ class LevelStore:
             row = self._read(key)
         except plyvel.Error as error:
             raise OperationalError(
-                f"the database cannot read key {key[:53].hex()}: {_words(error)}"
+                f"the database cannot read key {key[:53].hex()}: {_error_text(error)}"
             ) from error
         return None if row is None else self._files.whole(key, row)
 
@@ -170,7 +170,7 @@ class LevelStore:
                     else:
                         put(key, value)
         except (plyvel.Error, OSError) as error:
-            raise OperationalError(f"the database cannot write: {_words(error)}") from error
+            raise OperationalError(f"the database cannot write: {_error_text(error)}") from error
 
     def _note(self, names: NameFilter, pairs: Pairs) -> None:
         """Update the Bloom filter with the keys that this write adds and deletes, and load a few
@@ -252,7 +252,7 @@ class LevelStore:
                 yield last, whole(last, row)
         except plyvel.Error as error:
             raise OperationalError(
-                f"the database is damaged after key {last[:53].hex()}: {_words(error)}"
+                f"the database is damaged after key {last[:53].hex()}: {_error_text(error)}"
             ) from error
 
     def _check_open(self) -> None:
@@ -278,7 +278,7 @@ def has_rows(path: Path) -> bool:
     return path.is_dir() and any(each.suffix in (".ldb", ".log") for each in path.iterdir())
 
 
-def _words(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     """Return an error's message as text, decoding it if LevelDB reported it as bytes."""
     first = error.args[0] if error.args else b""
     return first.decode("utf-8", "replace") if isinstance(first, bytes) else str(error)

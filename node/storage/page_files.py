@@ -54,7 +54,7 @@ class RowFiles:
 
     def _kept(self, key: bytes, row: bytes) -> bytes:
         before = self._row(key) or b""
-        taken = _PLACE.unpack(before)[0] if _is_place(key, before) else 1
+        taken = _PLACE.unpack(before)[0] if _is_page_pointer(key, before) else 1
         path = self._path(key, 1 - taken)
         is_new = not path.exists()
         # The file is not truncated, because changing its length costs an extra file system write.
@@ -72,7 +72,7 @@ class RowFiles:
 
     def whole(self, key: bytes, row: bytes) -> bytes:
         """Return the page from its file if `row` refers to one, else `row` itself."""
-        if not _is_place(key, row):
+        if not _is_page_pointer(key, row):
             return row
         which, size = _PLACE.unpack(row)
         try:
@@ -86,5 +86,5 @@ class RowFiles:
         return self._folder / f"page-{key.hex()}-{which}"
 
 
-def _is_place(key: bytes, row: bytes) -> bool:
+def _is_page_pointer(key: bytes, row: bytes) -> bool:
     return len(row) == _PLACE.size and key[:1] == PAGE

@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl, unquote
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, id_by_wrapping
 
-_WANTED: Final = ("token", "object", "module-path", "pin-source")
+_REQUIRED_ATTRIBUTES: Final = ("token", "object", "module-path", "pin-source")
 
 _ONE_AT_A_TIME: Final = threading.RLock()
 """Held during every token call, because login state is shared by the whole process."""
@@ -64,10 +64,10 @@ class TokenKey:
 
         with _ONE_AT_A_TIME:
             try:
-                wrapped: bytes = self._done(lambda: self._wrapped(key))
+                wrapped: bytes = self._call_with_reconnect(lambda: self._wrapped(key))
             except pkcs11.PKCS11Error as error:
                 raise OperationalError(
-                    f"the token cannot wrap with {self.source}: {_said(error)}"
+                    f"the token cannot wrap with {self.source}: {_describe_error(error)}"
                 ) from error
         return wrapped
 
@@ -76,7 +76,7 @@ class TokenKey:
 
         with _ONE_AT_A_TIME:
             try:
-                value: bytes = self._done(lambda: self._unwrapped(wrapped))
+                value: bytes = self._call_with_reconnect(lambda: self._unwrapped(wrapped))
             except (
                 pkcs11.exceptions.WrappedKeyInvalid,
                 pkcs11.exceptions.WrappedKeyLenRange,
@@ -87,11 +87,11 @@ class TokenKey:
                 return None
             except pkcs11.PKCS11Error as error:
                 raise OperationalError(
-                    f"the token cannot unwrap with {self.source}: {_said(error)}"
+                    f"the token cannot unwrap with {self.source}: {_describe_error(error)}"
                 ) from error
         return value if len(value) == KEY_BYTES else None
 
-    def _done(self, call: Callable[[], bytes]) -> bytes:
+    def _call_with_reconnect(self, call: Callable[[], bytes]) -> bytes:
         """Run `call` and return its result, reconnecting if the token session has ended."""
         import pkcs11
 
@@ -100,7 +100,7 @@ class TokenKey:
         try:
             return call()
         except pkcs11.PKCS11Error:
-            if self._again is None or self._lives():
+            if self._again is None or self._is_session_alive():
                 raise
         self._begin(self._again)
         return call()
@@ -116,7 +116,7 @@ class TokenKey:
             )
         self._login = _Logins.number
 
-    def _lives(self) -> bool:
+    def _is_session_alive(self) -> bool:
         """Return whether the session can still access the key."""
         import pkcs11
 
@@ -199,7 +199,7 @@ def open_token_key(source: str, folder: Path) -> TokenKey:
             return session, session.get_key(object_class=kind, label=wanted["object"])
         except (pkcs11.PKCS11Error, RuntimeError) as error:
             raise OperationalError(
-                f"cannot use the key {wanted['object']!r} of the token {wanted['token']!r}: {_said(error)}"
+                f"cannot use the key {wanted['object']!r} of the token {wanted['token']!r}: {_describe_error(error)}"
             ) from None
 
     with _ONE_AT_A_TIME:
@@ -210,7 +210,7 @@ def _parts(source: str) -> dict[str, str]:
     path, _, query = source.removeprefix("pkcs11:").partition("?")
     parts = dict(part.partition("=")[::2] for part in path.split(";") if part)
     parts = {name: unquote(value) for name, value in parts.items()} | dict(parse_qsl(query))
-    missing = [name for name in _WANTED if not parts.get(name)]
+    missing = [name for name in _REQUIRED_ATTRIBUTES if not parts.get(name)]
     if missing:
         raise OperationalError(f"PKCS#11 URI {source!r} has no {', no '.join(missing)}")
     return parts
@@ -230,5 +230,5 @@ def _pin(source: str, folder: Path) -> str:
         raise OperationalError(f"cannot read the token's PIN: {error}") from None
 
 
-def _said(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     return f"{type(error).__name__} {error}".strip()

@@ -5,7 +5,7 @@ The nonce is counter ‖ salt, and the associated data is the hashed key. A hash
 prefix plus 16 bytes of BLAKE2b (RFC 7693), keyed with the keyring's name key. Tables keyed by
 height keep their plain keys, because the core reads them in order.
 
-**A nonce is never reused with the same key.** A data key is random, belongs to a single `Sealer`,
+**A nonce is never reused with the same key.** A data key is random, belongs to a single `RowEncryptor`,
 and is used only after it is durable in the keyring. A restart, rollback or restore from backup
 always generates a new one. The counter increases with every row or deletion and has 2^32 values;
 the key is replaced after 2^28 rows or 2^40 bytes. With non-random nonces, GCM's security bound for
@@ -43,7 +43,7 @@ TAG_BYTES: Final = 16
 _NUMBER = Struct(">I")
 
 
-class Names:
+class RowKeyHasher:
     """Deterministically maps the core's row keys to the hashed keys stored in the database."""
 
     def __init__(self, name_key: bytes, height_tables: frozenset[bytes]) -> None:
@@ -80,14 +80,14 @@ class Names:
         return prefix[:1] in self._height_tables
 
 
-class Sealer:
+class RowEncryptor:
     """Encrypts rows and switches to a new data key when the current one reaches its usage limit.
     Not thread-safe.
     """
 
     def __init__(
         self,
-        names: Names,
+        names: RowKeyHasher,
         new_key: Callable[[], tuple[int, bytes]],
         rows_per_key_max: int = ROWS_PER_KEY_MAX,
     ) -> None:
@@ -108,7 +108,7 @@ class Sealer:
         self._bytes_left = 0
         self._counter = 0
 
-    def leave_key(self) -> None:
+    def retire_key(self) -> None:
         """Stop using the current data key, so that the next row gets a new one."""
         self._rows_left = 0
 
@@ -144,7 +144,7 @@ class Sealer:
         self._bytes_left = BYTES_PER_KEY_MAX
 
 
-class Opener:
+class RowDecryptor:
     """Decrypts rows with any data key in the keyring. Thread-safe, because keys are only ever
     added.
     """

@@ -97,7 +97,7 @@ def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
     `beginning` matches records that may start a write. Raises `OperationalError` if the corruption
     extends beyond the last write.
     """
-    begin, last, is_cut = _walked(log)
+    begin, last, is_cut = _scan_headers(log)
     if begin >= len(log):
         if not _lost_sector(log, last) or _is_whole_write(log, last):
             return len(log)
@@ -131,7 +131,7 @@ def damaged(name: str, at: int) -> OperationalError:
     return OperationalError(f"{name} is damaged at byte {at}, in data that had already been synced")
 
 
-def _walked(log: bytes) -> tuple[int, int, bool]:
+def _scan_headers(log: bytes) -> tuple[int, int, bool]:
     """Scan a log's record headers to find the first incomplete write.
 
     Returns its offset (the log's length if there is none), the offset of the previous write, and

@@ -19,10 +19,10 @@ from rich.table import Table
 from benches.amlsim_file import once_a_pair, payments_in, with_shuffled_amounts
 from benches.runner import show
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.evaluation import Rank, alerts_among, by_amount, by_rules, marks_of
+from tallystick.services.fraud.evaluation import Rank, alerts_among, by_amount, by_rules, rank_keys
 from tallystick.services.fraud.evaluation_views import VIEWS, View, examples_seen
 from tallystick.services.fraud.features import UNKNOWN, Features
-from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.training_examples import Example
 
 LEARN_PERCENT: Final = 60
@@ -39,12 +39,12 @@ def half_of(account: bytes) -> int:
     return sha256(b"half" + account).digest()[0] & 1
 
 
-def folds(payments: Sequence[Labelled], view: View) -> list[tuple[list[Pair], list[Pair]]]:
+def folds(payments: Sequence[LabelledPayment], view: View) -> list[tuple[list[Pair], list[Pair]]]:
     """Return two folds of (training payments, test payments). The test payments are later and share
     no account with the training payments.
     """
 
-    def is_within(each: Labelled) -> bool:
+    def is_within(each: LabelledPayment) -> bool:
         return half_of(each.payment.payer) == half_of(each.payment.payee)
 
     until_ms = payments[len(payments) * LEARN_PERCENT // 100].payment.time_ms
@@ -82,7 +82,7 @@ def counted(judged: Sequence[Pair], rank: Rank, view: View, marked: set[bytes]) 
     them.
     """
     examples = [example for example, _ in judged]
-    alerts = alerts_among(marks_of(examples, rank), (view(each.payer) for each in examples))
+    alerts = alerts_among(rank_keys(examples, rank), (view(each.payer) for each in examples))
     accounts = {one for example, payee in judged for one in (example.payer, payee)}
     named = {one for at in alerts for one in (examples[at].payer, judged[at][1])}
     return Counter(
@@ -98,7 +98,7 @@ def counted(judged: Sequence[Pair], rank: Rank, view: View, marked: set[bytes]) 
 
 
 def rows_of(
-    payments: Sequence[Labelled],
+    payments: Sequence[LabelledPayment],
     marked: set[bytes],
     of_towns: Rank,
     learner: Callable[[Sequence[Example]], Rank] = trained_on,
@@ -131,11 +131,11 @@ def rows_of(
 
 
 def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
-    from tallystick.services.fraud.model_builder import Size, practised
+    from tallystick.services.fraud.model_builder import DatasetSize, synthetic_examples
 
     try:
         payments, marked = payments_in(options.file)
-        of_towns = trained_on(practised(Size(), 0))
+        of_towns = trained_on(synthetic_examples(DatasetSize(), 0))
         return {"payments": len(payments), "rows": list(rows_of(payments, marked, of_towns))}
     except OperationalError as error:
         raise SystemExit(f"bench: {error}") from None

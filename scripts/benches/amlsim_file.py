@@ -19,7 +19,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.payment_record import Labelled, Seen, Went
+from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment, PaymentResult
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS
 from tallystick.services.fraud.synthetic.population import DAY_MS, account_of
 
@@ -32,7 +32,7 @@ FRAUD: Final = "between marked accounts"
 _AMOUNT: Final = re.compile(r"(\d+)(?:\.(\d{1,2}))?", re.ASCII)
 
 
-def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
+def payments_in(path: Path) -> tuple[list[LabelledPayment], set[bytes]]:
     """Return the payments in ledger order and the accounts labelled as fraudulent. Raise
     `OperationalError` if the file is invalid.
     """
@@ -54,7 +54,7 @@ def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
         raise OperationalError(f"{path}: {error}") from None
     if not steps:
         raise OperationalError(f"{path} contains no payments")
-    found: list[Labelled] = []
+    found: list[LabelledPayment] = []
     dice = Random(0)
     for step, made in sorted(steps.items()):
         dice.shuffle(
@@ -62,26 +62,28 @@ def payments_in(path: Path) -> tuple[list[Labelled], set[bytes]]:
         )  # the order within a step could reveal which part of the generator wrote a row
         for number, (payer, payee, minor) in enumerate(made):
             time_ms = BEGIN_MS + step * STEP_MS + number * STEP_MS // len(made)
-            seen = Seen(len(found), time_ms, payer, payee, "USD", minor, Went.SETTLED, LIMIT_MINOR)
-            found.append(Labelled(seen, FRAUD if {payer, payee} <= marked else ""))
+            seen = ObservedPayment(
+                len(found), time_ms, payer, payee, "USD", minor, PaymentResult.SETTLED, LIMIT_MINOR
+            )
+            found.append(LabelledPayment(seen, FRAUD if {payer, payee} <= marked else ""))
     return found, marked
 
 
-def with_shuffled_amounts(payments: Sequence[Labelled]) -> list[Labelled]:
+def with_shuffled_amounts(payments: Sequence[LabelledPayment]) -> list[LabelledPayment]:
     """Return the payments with their amounts shuffled, so that amounts carry no information about
     the labels.
     """
     amounts = [each.payment.amount_minor for each in payments]
     Random(1).shuffle(amounts)
     return [
-        Labelled(replace(each.payment, amount_minor=amount), each.pattern)
+        LabelledPayment(replace(each.payment, amount_minor=amount), each.pattern)
         for each, amount in zip(payments, amounts, strict=True)
     ]
 
 
-def once_a_pair(payments: Sequence[Labelled]) -> list[Labelled]:
+def once_a_pair(payments: Sequence[LabelledPayment]) -> list[LabelledPayment]:
     """Return only the first payment from each payer to each payee."""
-    first: dict[tuple[bytes, bytes], Labelled] = {}
+    first: dict[tuple[bytes, bytes], LabelledPayment] = {}
     for each in payments:
         first.setdefault((each.payment.payer, each.payment.payee), each)
     return list(first.values())

@@ -23,7 +23,7 @@ from benches.busy_books import busy
 from benches.load import percentile
 from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
 from benches.runner import show
-from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, Trouble, tallystick
+from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, ScriptError, tallystick
 from tallystick.services.books.rebuild import LEFT_S
 
 ORDER = (False, True, True, False) * 2
@@ -87,11 +87,11 @@ def catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, float]:
     while not (first := _payments(network)):
         time.sleep(0.01)
         if time.monotonic() > until:
-            raise Trouble("the books service did not start indexing")
+            raise ScriptError("the books service did not start indexing")
     began, used_s = time.monotonic(), _follower_cpu_s(network)
     while _height(network) < network.status(network.members[0])["height"] - 2:
         if time.monotonic() > until:
-            raise Trouble("the books service did not catch up")
+            raise ScriptError("the books service did not catch up")
         time.sleep(0.05)
     payments = _payments(network) - first
     per_s = payments / (time.monotonic() - began)
@@ -146,7 +146,7 @@ def rebuild(network: LocalNetwork) -> dict[str, float]:
         check=False,
     )
     if run.returncode:
-        raise Trouble(f"the rebuild failed: {run.stderr.strip()[-500:]}")
+        raise ScriptError(f"the rebuild failed: {run.stderr.strip()[-500:]}")
     seconds = json.loads(run.stdout)["seconds"]
     return {
         # The final wait for readers of the old tables does not depend on the number of payments.

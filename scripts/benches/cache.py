@@ -24,11 +24,19 @@ from typing import Any, Final
 from rich.table import Table
 
 from benches.busy_books import BUSY_NUMBER, CUSTOMERS, SPARE_MINOR, begin, busy_account, fill
-from benches.measurement import Helper, machine
+from benches.measurement import BenchProcess, machine
 from benches.runner import show
-from localnet.network import BOOKS, LocalNetwork, Running, Trouble, free_ports, tail, tallystick
+from localnet.network import (
+    BOOKS,
+    ChildProcess,
+    LocalNetwork,
+    ScriptError,
+    free_ports,
+    tail,
+    tallystick,
+)
 from servers.redis_server import server_in
-from servers.server_folder import Kept, kept_folder
+from servers.server_folder import ServerDirectory, servers_root
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -182,13 +190,13 @@ def serve(network: LocalNetwork, name: str, port: int, **settings: str | int) ->
         stdout=subprocess.PIPE,
         stderr=log.open("ab"),
     )
-    network.running[name] = Running(name, process, log)
+    network.running[name] = ChildProcess(name, process, log)
     if process.stdout is None or not process.stdout.readline():
-        raise Trouble(f"the books service did not start:\n{tail(log)}")
+        raise ScriptError(f"the books service did not start:\n{tail(log)}")
 
 
 def take_turns(
-    network: LocalNetwork, readers: dict[str, Helper], options: argparse.Namespace
+    network: LocalNetwork, readers: dict[str, BenchProcess], options: argparse.Namespace
 ) -> dict[str, dict[str, dict[str, float]]]:
     """Measure each server in turn, and return the results over all rounds by kind of query and
     server.
@@ -208,7 +216,7 @@ def take_turns(
                 cpu_s = network.cpu_s(name) - cpu_s
                 one = reader.ask("ask", connections=1, seconds=options.seconds, **common)
                 if name != "plain" and (many["failed"] or one["failed"]):
-                    raise Trouble(
+                    raise ScriptError(
                         f"{name} failed some requests of the kind '{kind}': {many}, {one}"
                     )
                 cpu_ms = 1_000 * cpu_s / max(1, many["answers"])
@@ -227,13 +235,13 @@ def take_turns(
     }
 
 
-def crowded(network: LocalNetwork, port: int, seconds: float) -> dict[str, float]:
+def measure_noisy_neighbour(network: LocalNetwork, port: int, seconds: float) -> dict[str, float]:
     """Measure bank B's throughput just below its quota, first while bank A does the same and then
     while A sends ten times its quota.
     """
     paths = [f"/v1/accounts/{each}/history" for each in accounts(network, 3)]
     flood = [f"/v1/accounts/{each}/history" for each in accounts(network, 2)]
-    helpers = [Helper("benches.http_load", network.folder, str(port)) for _ in range(2)]
+    helpers = [BenchProcess("benches.http_load", network.folder, str(port)) for _ in range(2)]
     usual, greedy = helpers
     try:
         common = {"connections": CONNECTIONS, "seconds": seconds}
@@ -263,8 +271,8 @@ def crowded(network: LocalNetwork, port: int, seconds: float) -> dict[str, float
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     before, network = machine(), LocalNetwork.init(folder / "network")
-    kept = Kept(kept_folder(None) / "redis-of-a-bench")
-    readers: dict[str, Helper] = {}
+    kept = ServerDirectory(servers_root(None) / "redis-of-a-bench")
+    readers: dict[str, BenchProcess] = {}
     try:
         redis = server_in(kept, free_ports(2, first=20_000))
         ledger = filled(network, options.payments)
@@ -283,10 +291,10 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
             **indexed,
         )
         for number, name in enumerate(SERVERS):
-            readers[name] = Helper("benches.http_load", network.folder, str(port + number))
+            readers[name] = BenchProcess("benches.http_load", network.folder, str(port + number))
         with ledger.growing():
             answers = take_turns(network, readers, options)
-            shares = crowded(network, port + 4, 2 * options.seconds)
+            shares = measure_noisy_neighbour(network, port + 4, 2 * options.seconds)
     finally:
         for helper in readers.values():
             helper.close()

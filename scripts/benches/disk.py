@@ -22,13 +22,13 @@ from rich.console import Console
 from rich.table import Table
 
 from benches.measurement import Loader, machine
-from localnet.network import BOOKS, LocalNetwork, Trouble
+from localnet.network import BOOKS, LocalNetwork, ScriptError
 
 DAY_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True)
-class Weight:
+class DiskUsage:
     """The database sizes of one node and the books service at one moment."""
 
     blocks: int
@@ -38,19 +38,19 @@ class Weight:
     """The size in bytes, like `node`."""
 
 
-def weigh(network: LocalNetwork, goes_on: bool = True) -> Weight:
+def measure_disk_usage(network: LocalNetwork, goes_on: bool = True) -> DiskUsage:
     """Stop all processes and measure their databases. Restart them if `goes_on` is true."""
     name = network.members[0]
     height, settled = int(network.status(name)["height"]), _payments(network, name)
     until = time.monotonic() + 60
     while int(network.status(BOOKS)["height"]) < height:
         if time.monotonic() > until:
-            raise Trouble("the books service did not catch up")
+            raise ScriptError("the books service did not catch up")
         time.sleep(0.05)
     running = list(network.running)
     for each in running:
         network.signal(each, signal.SIGTERM)
-    found = Weight(height, settled, *_sizes(network, name))
+    found = DiskUsage(height, settled, *_sizes(network, name))
     if goes_on:
         for each in running:
             network.start(each)
@@ -88,13 +88,13 @@ def measure(folder: Path, idle_s: int, payments: int, rate: int) -> dict[str, An
         try:
             load.ask("open")
             load.ask("sign", count=payments)
-            empty = weigh(network)
+            empty = measure_disk_usage(network)
             time.sleep(idle_s)
-            idle = weigh(network)
+            idle = measure_disk_usage(network)
             load.send("steady", seconds=payments / rate, rate=rate, batch=1, dead="")
             load.answer()
             load.answer()
-            paid = weigh(network, goes_on=False)
+            paid = measure_disk_usage(network, goes_on=False)
         finally:
             load.close()
     finally:

@@ -62,7 +62,7 @@ def size(folder: Path) -> int:
     return total
 
 
-def taken_away(archive: Path) -> int:
+def drain_archive(archive: Path) -> int:
     """Delete the archive files and return their total size in bytes. The newest is kept, because
     the node may still read it.
     """
@@ -87,7 +87,7 @@ def sample(network: LocalNetwork, minute: float, archived_mb: float) -> Sample:
         ),
         round(max(size(folder / "data") for folder in folders) / 1e6, 1),
         max(network.memory_mb(name) for name in metrics),
-        round(archived_mb + sum(taken_away(folder / "archive") for folder in folders) / 1e6, 1),
+        round(archived_mb + sum(drain_archive(folder / "archive") for folder in folders) / 1e6, 1),
     )
 
 

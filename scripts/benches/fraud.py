@@ -24,7 +24,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import IN_FLIGHT, RATE_MAX, Helper, machine
+from benches.measurement import IN_FLIGHT, RATE_MAX, BenchProcess, machine
 from benches.runner import show
 from localnet.bulk_client import limits
 from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
@@ -52,7 +52,7 @@ def counted(network: LocalNetwork) -> dict[str, float]:
     return {key: sum(each[key] for each in all_) for key in all_[0] if "_score" in key}
 
 
-def timed(network: ScoredNetwork, load: Helper, seconds: int, batch: int) -> dict[str, Any]:
+def timed(network: ScoredNetwork, load: BenchProcess, seconds: int, batch: int) -> dict[str, Any]:
     """Measure how long the nodes wait for scores at `RATE`. The percentiles are upper bounds of
     histogram buckets.
     """
@@ -91,7 +91,7 @@ def stopped(network: ScoredNetwork) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def settled_per_s(load: Helper, seconds: int) -> float:
+def settled_per_s(load: BenchProcess, seconds: int) -> float:
     """Return the number of payments settled per second under full load."""
     began_s = time.monotonic()
     found = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
@@ -99,7 +99,7 @@ def settled_per_s(load: Helper, seconds: int) -> float:
 
 
 def paired(
-    network: ScoredNetwork, load: Helper, options: argparse.Namespace, rule: Callable[[bool], None] | None
+    network: ScoredNetwork, load: BenchProcess, options: argparse.Namespace, rule: Callable[[bool], None] | None
 ) -> dict[str, Any]:  # fmt: skip
     """Measure throughput with and without the fraud service.
 
@@ -164,7 +164,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         network.said("fraud", "approve", model, *by("ben"))
         network.start(FRAUD)
         network.wait_ready(FRAUD)
-        load = Helper("benches.fraud_load", network.folder)
+        load = BenchProcess("benches.fraud_load", network.folder)
         load.ask("open")
         network.wait_scored()
         say(f"{RATE} payments per second, each scored before ordering")

@@ -18,7 +18,7 @@ BATCH = 100
 """Payments per request. Large batches produce few blocks, which leaves CPU time free."""
 
 
-class AskingLoad(Load):
+class ScoringLoad(Load):
     """A load generator that can also request fraud scores directly."""
 
     async def scores(self, url: str, seconds: int, rate: int) -> dict[str, Any]:
@@ -60,4 +60,4 @@ class AskingLoad(Load):
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(AskingLoad))
+    uvloop.run(serve(ScoringLoad))

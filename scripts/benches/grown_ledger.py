@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from localnet.backdated_network import copy_ledger, guarded
+from localnet.backdated_network import copy_ledger, write_guard_file
 from localnet.bulk_client import limits
 from localnet.network import LocalNetwork
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
@@ -28,7 +28,7 @@ from tallystick.contracts.state import (
     PARTICIPANT,
     Account,
     asset_key,
-    own,
+    decode_record,
     participant_key,
 )
 from tallystick.network.proofs.merkle import Tree
@@ -107,12 +107,14 @@ def _records(before: Ledger, banks: list[ParticipantId], each: int) -> Pairs:
     """Return the changes to the asset and participant records that opening and funding the accounts
     would cause.
     """
-    asset = present(own(ASSET, before.state.record(asset_key(ASSET_CODE))), "no such asset")
+    asset = present(
+        decode_record(ASSET, before.state.record(asset_key(ASSET_CODE))), "no such asset"
+    )
     supply_minor = len(banks) * each * FUNDS_MINOR
     changed = {asset_key(ASSET_CODE): ASSET.encode(replace(asset, supply_minor=supply_minor))}
     for bank in banks:
         participant = present(
-            own(PARTICIPANT, before.state.record(participant_key(bank))), "no such bank"
+            decode_record(PARTICIPANT, before.state.record(participant_key(bank))), "no such bank"
         )
         changed[participant_key(bank)] = PARTICIPANT.encode(
             replace(participant, next_serial=each + 1)
@@ -166,7 +168,7 @@ def _certified(network: LocalNetwork, before: Ledger, state_root: bytes) -> Pair
     votes, record = [], b""
     for member in genesis.members:
         keys = network.folder_of(member.name) / "keys"
-        record = guarded(keys / "guard", FIRST, link)
+        record = write_guard_file(keys / "guard", FIRST, link)
         votes.append(
             CertVote(member.id, FileVoteSigner(member.id, keys / "vote.key").sign(message))
         )

@@ -40,7 +40,7 @@ CRASH_RATE: Final = 1_000
 RECEIPTS: Final = 50
 
 
-class Grown:
+class PrefilledNetwork:
     """A running network with a prefilled ledger, and its load generator."""
 
     def __init__(self, folder: Path, accounts: int) -> None:
@@ -131,10 +131,10 @@ class Grown:
 def measure(folder: Path, sizes: tuple[int, ...], seconds: float, rounds: int) -> dict[str, Any]:
     before = machine()
     with ExitStack() as running:
-        grown: dict[int, Grown] = {}
+        grown: dict[int, PrefilledNetwork] = {}
         for accounts in sizes:
             say(f"starting four nodes with {accounts:,} accounts")
-            grown[accounts] = Grown(folder, accounts)
+            grown[accounts] = PrefilledNetwork(folder, accounts)
             running.callback(grown[accounts].stop)
         say("warming up each network")
         for each in grown.values():

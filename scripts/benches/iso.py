@@ -31,7 +31,7 @@ from benches.iso20022 import orders
 from benches.measurement import machine
 from benches.runner import show
 from localnet.gateway import LocalHub, own_account, wallet_of
-from localnet.network import TICKS_PER_S, LocalNetwork, Trouble
+from localnet.network import TICKS_PER_S, LocalNetwork, ScriptError
 
 TIMEOUT_S = 900.0
 
@@ -99,7 +99,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
-    """Submit one file to the first gateway and return the measurements. Raise `Trouble` unless
+    """Submit one file to the first gateway and return the measurements. Raise `ScriptError` unless
     every payment settles.
     """
     hub, file = hubs[0], content(kind, count)
@@ -108,11 +108,11 @@ def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
     own_s, all_s = cpu_s(hub.process), all_cpu_s(hubs)
     began = time.monotonic()
     hub.hand_in(f"{count}.xml", file)
-    take_answers(hub, count)
+    collect_responses(hub, count)
     seconds = time.monotonic() - began
     if len(hubs) > 1:
         for folder in (hub.place("booked"), hubs[1].place("booked"), hubs[1].place("received")):
-            take_told(folder, count)
+            collect_notifications(folder, count)
     return {
         "payments": count,
         "size_mb": round(len(file) / 1e6, 1),
@@ -125,14 +125,16 @@ def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
     }
 
 
-def take_answers(hub: LocalHub, count: int) -> None:
+def collect_responses(hub: LocalHub, count: int) -> None:
     """Collect responses as a payment hub would, until `count` payments have settled. Raise
-    `Trouble` on a rejection or after `TIMEOUT_S`.
+    `ScriptError` on a rejection or after `TIMEOUT_S`.
     """
     until, settled = time.monotonic() + TIMEOUT_S, 0
     while settled < count:
         if time.monotonic() > until:
-            raise Trouble(f"only {settled} of {count} payments settled within {TIMEOUT_S:.0f} s")
+            raise ScriptError(
+                f"only {settled} of {count} payments settled within {TIMEOUT_S:.0f} s"
+            )
         time.sleep(0.05)
         for file in hub.answers():
             answer = file.read_bytes()
@@ -140,17 +142,17 @@ def take_answers(hub: LocalHub, count: int) -> None:
             if b"<TxSts>ACSC</TxSts>" in answer:
                 settled += 1
             elif b"<TxSts>PDNG</TxSts>" not in answer:
-                raise Trouble(f"unexpected response from the gateway: {answer.decode()}")
+                raise ScriptError(f"unexpected response from the gateway: {answer.decode()}")
 
 
-def take_told(folder: Path, count: int) -> None:
-    """Collect files from `folder` until `count` payments have been reported. Raise `Trouble` after
+def collect_notifications(folder: Path, count: int) -> None:
+    """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError` after
     `TIMEOUT_S`.
     """
     until, told = time.monotonic() + TIMEOUT_S, 0
     while told < count:
         if time.monotonic() > until:
-            raise Trouble(
+            raise ScriptError(
                 f"only {told} of {count} payments were reported in {folder} within "
                 f"{TIMEOUT_S:.0f} s"
             )

@@ -19,8 +19,8 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import RATE_MAX, Helper, Loader, Sustained, machine, sustained
-from localnet.network import OBSERVER, LocalNetwork, Trouble
+from benches.measurement import RATE_MAX, BenchProcess, Loader, Sustained, machine, sustained
+from localnet.network import OBSERVER, LocalNetwork, ScriptError
 
 ORDER = (False, True, True, False) * 2
 """Whether a node is joining in each interval. The order spreads drift, such as ledger growth,
@@ -36,9 +36,11 @@ def say(text: str) -> None:
 
 
 @contextmanager
-def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[Helper]:
+def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[BenchProcess]:
     """Run a process that downloads the snapshot repeatedly during the `with` block."""
-    helper = Helper("benches.snapshot_client", network.folder_of(OBSERVER) / "node.toml", *wanted)
+    helper = BenchProcess(
+        "benches.snapshot_client", network.folder_of(OBSERVER) / "node.toml", *wanted
+    )
     try:
         yield helper
     finally:
@@ -81,7 +83,7 @@ def serving(network: LocalNetwork, seconds: float, what: str) -> dict[str, float
         core = busiest(network, seconds)
         given = helper.ask("tell")["bytes"] - given
     if not given:
-        raise Trouble(f"the validators did not send any {what}")
+        raise ScriptError(f"the validators did not send any {what}")
     return {"core": core, "mb_per_s": round(given / seconds / 1e6, 2)}
 
 

@@ -26,7 +26,7 @@ READ = ("eth_chainId", "eth_call", "eth_chainId")
 """The requests that one `balanceOf(…).call()` sends."""
 
 
-class Line(asyncio.Protocol):
+class JsonRpcConnection(asyncio.Protocol):
     """A connection that sends the next JSON-RPC request as soon as the previous response
     arrives.
     """
@@ -92,19 +92,19 @@ def requests_of(network: LocalNetwork, token: str) -> list[bytes]:
     return found
 
 
-async def open_lines(network: LocalNetwork, port: int, connections: int) -> list[Line]:
+async def open_lines(network: LocalNetwork, port: int, connections: int) -> list[JsonRpcConnection]:
     """Open `connections` connections to the web3 server, without sending requests yet."""
     requests = requests_of(network, network.token("regulator"))
     context = trusting(network.folder_of("books") / "keys" / "tls.crt")
     loop, lines = asyncio.get_running_loop(), []
     for number in range(connections):
-        line = Line(requests, len(READ) * number)
+        line = JsonRpcConnection(requests, len(READ) * number)
         await loop.create_connection(lambda line=line: line, "127.0.0.1", port, ssl=context)  # type: ignore[misc]
         lines.append(line)
     return lines
 
 
-async def ask(lines: Sequence[Line], seconds: float) -> dict[str, Any]:
+async def ask(lines: Sequence[JsonRpcConnection], seconds: float) -> dict[str, Any]:
     """Send requests on all connections, and return the rate, the latencies in milliseconds and the
     number of failures.
     """
@@ -121,7 +121,7 @@ async def ask(lines: Sequence[Line], seconds: float) -> dict[str, Any]:
 
 
 def main() -> None:
-    network, lines = LocalNetwork(Path(sys.argv[1])), list[Line]()
+    network, lines = LocalNetwork(Path(sys.argv[1])), list[JsonRpcConnection]()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         for written in sys.stdin:
             asked = json.loads(written)

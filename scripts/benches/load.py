@@ -26,13 +26,13 @@ from localnet.bulk_client import (
     FINAL,
     REFUSED,
     NodeClient,
-    Press,
     Reply,
+    TransactionFactory,
     keystore_signer,
     limits,
     settle,
 )
-from localnet.network import LocalNetwork, Trouble
+from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.proofs.receipts import BUNDLE, receipt_of
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.ids import AccountId
@@ -114,7 +114,7 @@ class Load:
     """Generates payments from all banks of one network."""
 
     def __init__(self, network: LocalNetwork) -> None:
-        self.press = Press.of(network)
+        self.press = TransactionFactory.of(network)
         self.network = network
         self.banks = [
             Bank(name, NodeClient.to(network, node, name, CONNECTIONS))
@@ -138,7 +138,7 @@ class Load:
             outcomes = await settle(bank.client, opening)
             bank.accounts = [AccountId(outcome.opened) for outcome in outcomes]
             if not all(bank.accounts):
-                raise Trouble(
+                raise ScriptError(
                     f"could not open the accounts of {bank.name}: reason {outcomes[0].reason}"
                 )
             issues += [
@@ -148,7 +148,7 @@ class Load:
         async with issuing:
             outcomes = await settle(issuing, issues)
         if any(outcome.reason for outcome in outcomes):
-            raise Trouble(
+            raise ScriptError(
                 "an issuance was rejected with reason "
                 f"{max(outcome.reason for outcome in outcomes)}"
             )
@@ -211,7 +211,7 @@ class Load:
         while time.monotonic() < until:
             raws = [self._fresh(bank) for _ in range(batch)] if fresh else take(bank, batch)
             if not raws:
-                raise Trouble("ran out of presigned payments; sign more in advance")
+                raise ScriptError("ran out of presigned payments; sign more in advance")
             with counted(tally):
                 reply = await bank.client.submit(raws, FINAL, 20_000)
                 tally.read(reply)
@@ -230,14 +230,14 @@ class Load:
             raws = take(bank, 1)
             reply = await bank.client.submit(raws, FINAL, 20_000)
             if not reply.bundles:
-                raise Trouble(f"a payment has no receipt (HTTP {reply.status}): {reply.rows}")
+                raise ScriptError(f"a payment has no receipt (HTTP {reply.status}): {reply.rows}")
             bundle = BUNDLE.decode(reply.bundles[0])
             verifier, receipt = Verifier(self.press.genesis), receipt_of(raws[0], bundle.block, bundle.items[0])  # fmt: skip
             began = time.perf_counter()
             verdict = verifier.receipt(receipt)
             times.append(1000 * (time.perf_counter() - began))
             if not verdict.ok:
-                raise Trouble(f"a receipt failed verification: {verdict.checks[-1]}")
+                raise ScriptError(f"a receipt failed verification: {verdict.checks[-1]}")
         return {"p50_ms": percentile(times, 50), "max_ms": max(times)}
 
     async def paced(self, seconds: float, rate: int) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from localnet.network import LocalNetwork, Trouble
+from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.wire.errors import present
 
 SCRIPTS = Path(__file__).resolve().parent.parent
@@ -28,7 +28,7 @@ IN_FLIGHT = 4
 """Batches in flight at each node."""
 
 
-class Helper:
+class BenchProcess:
     """A benchmark subprocess that reads commands as JSON lines and replies to each with one
     line.
     """
@@ -54,7 +54,7 @@ class Helper:
         line = present(self._process.stdout, "started without a pipe").readline()
         if not line:
             status = self._process.wait()
-            raise Trouble(f"{self._name} exited with status {status}; see its output above")
+            raise ScriptError(f"{self._name} exited with status {status}; see its output above")
         return dict(json.loads(line))
 
     @property
@@ -75,7 +75,7 @@ class Helper:
             self._process.wait()
 
 
-class Loader(Helper):
+class Loader(BenchProcess):
     """The load generator subprocess."""
 
     def __init__(self, network: LocalNetwork) -> None:
@@ -120,7 +120,7 @@ class Sustained:
         names = list(first.cpu_s)
         settled = {name: grown(name, "tallystick_settled_total") for name in names}
         if min(settled.values()) <= 0:
-            raise Trouble(f"nothing was settled during the measurement: {settled}")
+            raise ScriptError(f"nothing was settled during the measurement: {settled}")
         cpu = sum((last.cpu_s[name] - first.cpu_s[name]) / settled[name] for name in names)
         samples = sum(grown(name, "tallystick_sampled_signatures_total") for name in names)
         sampled_s = sum(

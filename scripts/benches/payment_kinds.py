@@ -40,7 +40,7 @@ CASES: dict[str, tuple[int, type[Transaction]]] = {
 
 
 @dataclass
-class Town:
+class InMemoryState:
     """An in-memory ledger state for the contracts, with funded customers of one bank."""
 
     level: int
@@ -118,7 +118,7 @@ def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench kinds", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=40, help="number of measurements per case")
     rounds = parser.parse_args(words).rounds
-    towns = {name: Town(level) for name, (level, _) in CASES.items()}
+    towns = {name: InMemoryState(level) for name, (level, _) in CASES.items()}
     raws = {name: towns[name].payments(kind) for name, (_, kind) in CASES.items()}
     checker = BodyChecker(Network().genesis)
     blocks = {}

@@ -17,7 +17,7 @@ from rich.table import Table
 
 from benches.measurement import machine
 from benches.runner import show
-from localnet.network import LocalNetwork, Trouble
+from localnet.network import LocalNetwork, ScriptError
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.keys.signers import LocalSigner
@@ -52,7 +52,7 @@ async def in_turns(folder: Path, count: int) -> dict[str, list[float]]:
             for kind, pay in pays if number % 2 else reversed(pays):
                 began = time.perf_counter()
                 if not (outcome := await pay()):
-                    raise Trouble(f"a payment did not settle: {outcome}")
+                    raise ScriptError(f"a payment did not settle: {outcome}")
                 took[kind].append(1_000 * (time.perf_counter() - began))
     return {kind: each[WARMING:] for kind, each in took.items()}
 

@@ -11,7 +11,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 
 
 def show(
@@ -25,7 +25,7 @@ def show(
     folder = Path(tempfile.mkdtemp(prefix="tallystick-bench-"))
     try:
         result = measure(folder, options)
-    except Trouble as trouble:
+    except ScriptError as trouble:
         Console(stderr=True).print(f"[red]bench:[/] {trouble}\nThe logs are in {folder}")
         return 1
     shutil.rmtree(folder)

@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benches.measurement import RATE_MAX, Loader, Reading, Sustained, machine, sustained
-from localnet.network import LocalNetwork, Trouble
+from localnet.network import LocalNetwork, ScriptError
 
 RATE_ONE_MAX = 16_000
 """The payments to presign per second of load on a single node, which has the cores to itself."""
@@ -71,7 +71,7 @@ def flood(
 def measure_four(folder: Path, options: argparse.Namespace, say: Any) -> dict[str, Any]:
     network = LocalNetwork.init(folder / "four", members=4, engine=options.engine)
     if options.plain:
-        network.leave_plain()
+        network.disable_encryption()
     network.start_all(observer=False)
     load = Loader(network)
     try:
@@ -115,7 +115,7 @@ def measure_one(folder: Path, options: argparse.Namespace, say: Any) -> dict[str
     say("one node: full load for 10 s")
     network = LocalNetwork.init(folder / "one", members=1, engine=options.engine)
     if options.plain:
-        network.leave_plain()
+        network.disable_encryption()
     network.start_all(observer=False)
     load = Loader(network)
     try:
@@ -215,7 +215,7 @@ def main(arguments: list[str]) -> int:
             result["one_node"] = measure_one(folder, options, say)
         result["machine"] = before
         complete = True
-    except Trouble as trouble:
+    except ScriptError as trouble:
         console.print(f"[red]bench:[/] {trouble}\nThe logs are in {folder}")
         return 1
     finally:

@@ -16,15 +16,15 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.composition import links_of
 from tallystick.node.config import load_config
 from tallystick.node.core.messages import (
-    AskOutlines,
-    AskState,
     CatchUpMessage,
-    NotNow,
     Outlines,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
+    StateRequest,
 )
 from tallystick.node.maintenance.join.snapshot_download import HEIGHT_MAX
-from tallystick.node.maintenance.peer_client import PeerAnswers
+from tallystick.node.maintenance.peer_client import CatchUpClient
 from tallystick.node.runtime.clock import WallClock
 from tallystick.server.process.log_setup import configure_logging
 
@@ -32,7 +32,7 @@ from tallystick.server.process.log_setup import configure_logging
 class Newcomer:
     """Downloads snapshots and counts the bytes of outcomes and rows received in `bytes_given`."""
 
-    def __init__(self, peers: PeerAnswers) -> None:
+    def __init__(self, peers: CatchUpClient) -> None:
         self._peers = peers
         self.bytes_given = 0
 
@@ -49,7 +49,7 @@ class Newcomer:
         height, turn = 0, 0
         while True:
             turn += 1
-            asked = AskOutlines(height + 1, HEIGHT_MAX)
+            asked = OutlinesRequest(height + 1, HEIGHT_MAX)
             answer = await self._asked(members[turn % len(members)], asked)
             if not isinstance(answer, Outlines) or not answer.blocks:
                 return
@@ -58,9 +58,9 @@ class Newcomer:
 
     async def _state(self, source: NodeId) -> None:
         """Download all state rows of one height from one validator."""
-        answer = await self._asked(source, AskState(0, 0))
+        answer = await self._asked(source, StateRequest(0, 0))
         while isinstance(answer, StateChunk) and not answer.last:
-            answer = await self._asked(source, AskState(answer.height, answer.number + 1))
+            answer = await self._asked(source, StateRequest(answer.height, answer.number + 1))
             if isinstance(answer, StateChunk):
                 self.bytes_given += sum(len(key) + len(value) for key, value in answer.rows)
 
@@ -68,14 +68,14 @@ class Newcomer:
         """Send a request and return the response, retrying while the validator asks the client to
         wait.
         """
-        while isinstance(answer := await self._peers.ask(member, question), NotNow):
+        while isinstance(answer := await self._peers.ask(member, question), RetryLater):
             await asyncio.sleep(answer.wait_ms / 1_000)
         return answer
 
 
 async def main(config: Path, wanted: list[str]) -> None:
     configure_logging("newcomer", "error")
-    peers = PeerAnswers(lambda: links_of(load_config(config), WallClock()))
+    peers = CatchUpClient(lambda: links_of(load_config(config), WallClock()))
     newcomer = Newcomer(peers)
     joining = asyncio.create_task(newcomer.join_for_ever(wanted))
     async for _ in commands():

@@ -12,17 +12,25 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measurement import Helper, Loader, machine
+from benches.measurement import BenchProcess, Loader, machine
 from benches.runner import show
-from localnet.network import BOOKS, LocalNetwork, Running, Trouble, free_ports, tail, tallystick
+from localnet.network import (
+    BOOKS,
+    ChildProcess,
+    LocalNetwork,
+    ScriptError,
+    free_ports,
+    tail,
+    tallystick,
+)
 
 RATE = 500
 """The background load in payments per second."""
-WANTED = 3_000
-DOOR = "web3"
+TARGET_PER_S = 3_000
+WEB3_SERVER = "web3"
 
 
-def start_door(network: LocalNetwork) -> int:
+def start_web3_server(network: LocalNetwork) -> int:
     """Start `tallystick web3 run`, wait until it responds, and return its port."""
     port, log = free_ports(1, first=20_000), network.folder / "web3.log"
     config = network.folder_of(BOOKS) / "books.toml"
@@ -31,9 +39,9 @@ def start_door(network: LocalNetwork) -> int:
         stdout=subprocess.PIPE,
         stderr=log.open("ab"),
     )
-    network.running[DOOR] = Running(DOOR, process, log)
+    network.running[WEB3_SERVER] = ChildProcess(WEB3_SERVER, process, log)
     if process.stdout is None or not process.stdout.readline():
-        raise Trouble(f"the web3 server did not start:\n{tail(log)}")
+        raise ScriptError(f"the web3 server did not start:\n{tail(log)}")
     return port
 
 
@@ -46,17 +54,17 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         network.wait_ready(BOOKS)
         load = Loader(network)
         load.ask("open")
-        port = start_door(network)
-        asker = Helper("benches.json_rpc", network.folder)
+        port = start_web3_server(network)
+        asker = BenchProcess("benches.json_rpc", network.folder)
         asker.ask("open", port=port, connections=options.connections)
         asker.ask("ask", seconds=1)
         load.ask("sign", count=RATE * (options.seconds + 3))
         load.send("steady", seconds=options.seconds + 2, rate=RATE, batch=10, dead="")
         load.answer()
         time.sleep(1.0)
-        cpu_s = network.cpu_s(DOOR)
+        cpu_s = network.cpu_s(WEB3_SERVER)
         found = asker.ask("ask", seconds=options.seconds)
-        cpu_s = network.cpu_s(DOOR) - cpu_s
+        cpu_s = network.cpu_s(WEB3_SERVER) - cpu_s
         paid = load.answer()
     finally:
         for helper in (load, asker):
@@ -69,7 +77,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> Table:
     show = Table("figure", "value", "target", title="web3 server", title_justify="left")
-    show.add_row("requests per second", f"{result['per_s']:,}", f"{WANTED:,}")
+    show.add_row("requests per second", f"{result['per_s']:,}", f"{TARGET_PER_S:,}")
     show.add_row("latency p50 / p99", f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms", "")
     show.add_row("CPU time per request", f"{result['cpu_us']} µs", "")
     show.add_row("failed requests", str(result["failures"]), "0")

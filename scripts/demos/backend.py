@@ -14,11 +14,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from localnet.network import BOOKS, LocalNetwork, Trouble, free_ports, tail, tallystick, wait_until
+from localnet.network import (
+    BOOKS,
+    LocalNetwork,
+    ScriptError,
+    free_ports,
+    tail,
+    tallystick,
+    wait_until,
+)
 from servers import haproxy, kafka, keycloak, nginx, patroni, prometheus
 from servers import redis_server as redis
 from servers.keycloak_realms import SignOn, add_network
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 
 BANK = "bank-a"
 """The bank whose identity provider authenticates users and apps in the demo."""
@@ -34,7 +42,7 @@ SERVICES = (
     RELAY,
     BOOKS,
 )
-SERVES_S = 60.0
+SERVICE_TIMEOUT_S = 60.0
 PORTS = {
     "postgres": 0,
     "kafka": 10,
@@ -56,8 +64,8 @@ class BackEnd:
     port: int = field(default_factory=lambda: free_ports(50, 7800))
     relay: subprocess.Popen[bytes] | None = None
 
-    def kept(self, name: str) -> Kept:
-        return Kept(self.folder / name)
+    def kept(self, name: str) -> ServerDirectory:
+        return ServerDirectory(self.folder / name)
 
     def port_of(self, name: str) -> int:
         return self.port + PORTS[name]
@@ -67,7 +75,7 @@ class BackEnd:
         for name in _STARTS.keys() | {"keycloak"}:
             patroni.stop(self.kept(name))
 
-    def remove_old(self) -> None:
+    def remove_previous_run(self) -> None:
         """Stop and delete the services left by an earlier run. Keycloak's files are kept, because
         its first start is the slowest.
         """
@@ -76,8 +84,8 @@ class BackEnd:
             self.kept(name).remove()
 
     @property
-    def databases(self) -> patroni.Trio:
-        return patroni.Trio(self.kept("postgres"), self.port_of("postgres"))
+    def databases(self) -> patroni.PatroniCluster:
+        return patroni.PatroniCluster(self.kept("postgres"), self.port_of("postgres"))
 
     @property
     def broker(self) -> kafka.Broker:
@@ -96,8 +104,8 @@ class BackEnd:
         return nginx.Pages(self.kept("nginx"), self.port_of("nginx"))
 
     @property
-    def alarms(self) -> prometheus.Pair:
-        return prometheus.Pair(self.kept("prometheus"), self.port_of("prometheus"))
+    def alarms(self) -> prometheus.MonitoringServers:
+        return prometheus.MonitoringServers(self.kept("prometheus"), self.port_of("prometheus"))
 
     def start(self, name: str) -> None:
         """Start or restart a service, and wait until it is ready."""
@@ -154,17 +162,17 @@ class BackEnd:
 
         def ready() -> bool:
             if self.relay is not None and self.relay.poll() is not None:
-                raise Trouble(f"the relay exited unexpectedly:\n{tail(log)}")
+                raise ScriptError(f"the relay exited unexpectedly:\n{tail(log)}")
             with suppress(OSError), urllib.request.urlopen(f"http://{listen}/readyz", timeout=2):
                 return True
             return False
 
-        wait_until(ready, f"the relay did not become ready; see {log}", SERVES_S)
+        wait_until(ready, f"the relay did not become ready; see {log}", SERVICE_TIMEOUT_S)
 
     def stop_relay(self, how: signal.Signals = signal.SIGTERM) -> None:
         if self.relay is not None:
             self.relay.send_signal(how)
-            self.relay.wait(SERVES_S)
+            self.relay.wait(SERVICE_TIMEOUT_S)
             self.relay = None
 
     async def entries(self) -> list[dict[str, Any]]:
@@ -183,10 +191,10 @@ class BackEnd:
         elif name == "postgres":
             patroni.crash("primary", self.kept(name))
         elif not self.kept(name).stop(signal.SIGKILL):
-            raise Trouble(f"cannot kill {name}: it is not running")
+            raise ScriptError(f"cannot kill {name}: it is not running")
 
 
-_STARTS: dict[str, Callable[[Kept, int, Path | None], list[str]]] = {
+_STARTS: dict[str, Callable[[ServerDirectory, int, Path | None], list[str]]] = {
     "postgres": patroni.start,
     "kafka": kafka.start,
     "redis": redis.start,

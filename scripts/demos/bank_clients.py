@@ -17,7 +17,7 @@ from typing import Self
 import demos.day
 from demos.expected_balances import Row
 from localnet.bulk_client import NodeClient, keystore_signer, limits
-from localnet.network import BOOKS, LocalNetwork, Trouble
+from localnet.network import BOOKS, LocalNetwork, ScriptError
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
@@ -35,7 +35,7 @@ CHUNK = 200
 Tick = Callable[[int], None]
 
 
-class Day:
+class DayResults:
     """The outcomes and latencies of the day's payments. Times are in seconds on the monotonic
     clock.
     """
@@ -97,13 +97,13 @@ class Day:
         return found
 
 
-class Tellers:
+class BankWallets:
     """The wallets of all banks and the keys of their customers."""
 
     def __init__(self, network: LocalNetwork) -> None:
         self.network = network
         self.banks = network.members
-        self.day = Day()
+        self.day = DayResults()
         self.issued: list[FinalOutcome] = []
         self._signers: dict[str, LocalSigner] = {}
         self._accounts: dict[str, AccountId] = {}
@@ -118,7 +118,7 @@ class Tellers:
         self._tier = next(iter(found))[0]
         self.limits = (demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
         if found != {(self._tier, *self.limits)}:
-            raise Trouble(
+            raise ScriptError(
                 f"the limits in the genesis file differ from those that {demos.day.__name__} "
                 f"assumes: {sorted(found)}"
             )
@@ -145,9 +145,11 @@ class Tellers:
                 )
                 for name in mine
             ]
-            for name, outcome in zip(mine, await finals(wallet, openings, tick), strict=True):
+            for name, outcome in zip(
+                mine, await submit_and_wait(wallet, openings, tick), strict=True
+            ):
                 if not isinstance(outcome, Settled) or outcome.opened is None:
-                    raise Trouble(f"could not open an account for {name}: {outcome}")
+                    raise ScriptError(f"could not open an account for {name}: {outcome}")
                 self._accounts[name] = outcome.opened
 
         await asyncio.gather(*(of_bank(bank) for bank in self.banks))
@@ -168,9 +170,9 @@ class Tellers:
             )
             for row in rows
         ]
-        self.issued = await finals(wallet, signed, tick)
+        self.issued = await submit_and_wait(wallet, signed, tick)
         if not all(isinstance(outcome, Settled) for outcome in self.issued):
-            raise Trouble("the central bank could not issue the money")
+            raise ScriptError("the central bank could not issue the money")
 
     async def play(self, rows: Sequence[Row], rate: int, tick: Tick) -> None:
         """Submit the rows in order at `rate` payments per second, and wait until each has a
@@ -192,7 +194,7 @@ class Tellers:
 
     async def _send(self, bank: str, signed: list[Signed], tick: Tick) -> None:
         began = time.monotonic()
-        for outcome in await finals(self._wallets[bank], signed, tick):
+        for outcome in await submit_and_wait(self._wallets[bank], signed, tick):
             self.day.record(outcome, began)
 
     def _payment(self, row: Row) -> Signed:
@@ -256,7 +258,9 @@ class Tellers:
         await asyncio.gather(*(wallet.close() for wallet in self._wallets.values()))
 
 
-async def finals(wallet: Wallet, signed: Sequence[Signed], tick: Tick) -> list[FinalOutcome]:
+async def submit_and_wait(
+    wallet: Wallet, signed: Sequence[Signed], tick: Tick
+) -> list[FinalOutcome]:
     """Submit transactions and return their verified final outcomes in order. Raise the first error
     that prevents an outcome.
     """

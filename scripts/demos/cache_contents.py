@@ -17,13 +17,13 @@ from tallystick.services.books.view_models import Balance
 ANSWER_S = 30.0
 """Redis timeout. It is generous because, unlike the books service, this reader has no fallback."""
 
-Held = dict[bytes, tuple[int, tuple[Balance, ...]]]
+CachedBalancesByAccount = dict[bytes, tuple[int, tuple[Balance, ...]]]
 """Maps each account to its latest cached balances, as (height, balances)."""
 
 
-def balances_in(address: RedisAddress, seal: Seal) -> Held:
+def balances_in(address: RedisAddress, seal: Seal) -> CachedBalancesByAccount:
     """Return the balances cached in Redis that `seal` can decrypt."""
-    found: Held = {}
+    found: CachedBalancesByAccount = {}
     with address.client(ANSWER_S, ANSWER_S) as redis:
         for name in redis.scan_iter(match=PREFIX + b"*", count=1_000):
             sealed = redis.get(name)

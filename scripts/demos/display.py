@@ -29,7 +29,7 @@ class Meter(Protocol):
         ...
 
 
-class Stage:
+class DemoConsole:
     """Prints a demo's chapters, checks and tables to standard output."""
 
     def __init__(self) -> None:

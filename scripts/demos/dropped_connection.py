@@ -18,16 +18,16 @@ from urllib.parse import urlsplit
 from localnet.network import LocalNetwork
 
 
-class _DeadEnd(socketserver.ThreadingTCPServer):
+class _DroppingProxy(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
     def __init__(self, node: tuple[str, int]) -> None:
-        super().__init__(("127.0.0.1", 0), _Swallow)
+        super().__init__(("127.0.0.1", 0), _DroppingHandler)
         self.node = node
 
 
-class _Swallow(socketserver.BaseRequestHandler):
-    server: _DeadEnd
+class _DroppingHandler(socketserver.BaseRequestHandler):
+    server: _DroppingProxy
 
     def handle(self) -> None:
         with socket.create_connection(self.server.node) as node, contextlib.suppress(OSError):
@@ -37,7 +37,7 @@ class _Swallow(socketserver.BaseRequestHandler):
 
 
 @contextlib.contextmanager
-def dying_line(network: LocalNetwork, path: Path) -> Iterator[None]:
+def dropping_connections(network: LocalNetwork, path: Path) -> Iterator[None]:
     """Write a network file to `path` whose endpoints drop all requests. The proxies run until the
     `with` block exits.
     """
@@ -45,7 +45,9 @@ def dying_line(network: LocalNetwork, path: Path) -> Iterator[None]:
     with contextlib.ExitStack() as open_ports:
         for entry in document["endpoints"]:
             node = urlsplit(entry["url"])
-            server = open_ports.enter_context(_DeadEnd((str(node.hostname), int(node.port or 443))))
+            server = open_ports.enter_context(
+                _DroppingProxy((str(node.hostname), int(node.port or 443)))
+            )
             threading.Thread(target=server.serve_forever, daemon=True).start()
             open_ports.callback(server.shutdown)
             entry["url"] = f"https://127.0.0.1:{server.server_address[1]}"

@@ -64,7 +64,7 @@ def read(path: Path) -> Iterator[Row]:
             )
 
 
-def add_up(rows: Iterable[Row], cap_minor: int, rolling_minor: int) -> Books:
+def compute_expected_totals(rows: Iterable[Row], cap_minor: int, rolling_minor: int) -> Books:
     """Apply the rows in order under the rules of the demo network, and return the totals.
 
     A payment is at most `cap_minor`, and an account sends at most `rolling_minor` per day and

@@ -19,28 +19,33 @@ from secrets import token_bytes
 from typing import Any
 
 from demos.browser import Browser, texts
-from demos.display import Stage
-from demos.network import Setting, Terminal, money, perform
+from demos.display import DemoConsole
+from demos.network import DemoSetup, Terminal, money, run_demo
 from localnet.backdated_network import (
     ASSET,
     PERSON,
     Customer,
-    found_days_ago,
-    live_through,
+    create_backdated_network,
     transfer,
+    write_history,
 )
-from localnet.bulk_client import NodeClient, Press, settle
+from localnet.bulk_client import NodeClient, TransactionFactory, settle
 from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
 from tallystick.services.fraud.synthetic.normal_activity import ordinary
-from tallystick.services.fraud.synthetic.population import DAY_MS, MINUTE_MS, Move, built
+from tallystick.services.fraud.synthetic.population import (
+    DAY_MS,
+    MINUTE_MS,
+    PaymentAttempt,
+    generate_town,
+)
 
 SEED = 2_000_000
 """A seed that is used neither for training nor for evaluation."""
 DAYS, PEOPLE = 28, 300
-SALE = 1_200
+DRIFT_PAYMENTS = 1_200
 """The number of unusual payments that are sent to cause drift."""
 SECONDS_MAX = 120.0
 
@@ -68,25 +73,25 @@ LABELS = {
 Facts = dict[str, Any]
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the fraud demo. Return 0 if all checks passed."""
     if options.engine != "pbft":
-        raise Trouble("the fraud demo requires --engine pbft")
-    story = Story(stage, options.keep)
-    setting = Setting(
+        raise ScriptError("the fraud demo requires --engine pbft")
+    story = FraudDemo(stage, options.keep)
+    setting = DemoSetup(
         "detecting fraud that fixed rules miss",
         books=True,
         ready_s=SECONDS_MAX,
         found=story.found,
     )
-    return perform(stage, options, setting, story.tell)
+    return run_demo(stage, options, setting, story.tell)
 
 
 @dataclass
-class Story:
+class FraudDemo:
     """The steps of the fraud demo and the state that they share."""
 
-    stage: Stage
+    stage: DemoConsole
     keep: bool
     facts: Facts = field(default_factory=dict)
     customers: dict[bytes, Customer] = field(default_factory=dict)
@@ -94,22 +99,25 @@ class Story:
     def found(self, folder: Path) -> LocalNetwork:
         """Create the network and fill its ledger with four weeks of payments."""
         dice, begin_ms = Random(SEED), time.time_ns() // 1_000_000 - DAYS * DAY_MS - MINUTE_MS
-        self.town = built(dice, "demo", PEOPLE, DAYS)
+        self.town = generate_town(dice, "demo", PEOPLE, DAYS)
         days = (ordinary(dice, self.town, day, begin_ms + day * DAY_MS) for day in range(DAYS))
         moves = sorted((move for day in days for move in day), key=lambda move: move.time_ms)
         moves = [each for each in moves if each.time_ms < begin_ms + DAYS * DAY_MS and each.payer != each.payee]  # fmt: skip
         self.ring = sorted(UNSEEN["layered mules"](dice, self.town, 0), key=lambda move: move.time_ms)  # fmt: skip
         self.usual = [each for each in moves if each.payer not in self.town.limits][-5:]
         names = {name for each in (*moves, *self.ring) for name in (each.payer, each.payee)}
-        found_days_ago(folder, DAYS + 1)
+        create_backdated_network(folder, DAYS + 1)
         self.network = ScoredNetwork(folder, self.keep)
         self.network.ask_for_scores()
         self.stage.tell(f"history: {len(moves):,} payments by {len(names):,} customers in the last {DAYS} days")  # fmt: skip
-        self.customers = live_through(self.network, self.town, names, moves)
-        self.terminal, self.press = Terminal(self.stage, folder), Press.of(self.network)
+        self.customers = write_history(self.network, self.town, names, moves)
+        self.terminal, self.press = (
+            Terminal(self.stage, folder),
+            TransactionFactory.of(self.network),
+        )
         return self.network
 
-    def tell(self, stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+    def tell(self, stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
         """Run chapters 2 to 7. Return whether all checks passed, and the summary."""
         network.raise_level()
         chapters = self.approve, self.start, self.mules, self.officer, self.drift, self.replay
@@ -196,11 +204,11 @@ class Story:
     def drift(self) -> bool:
         self.stage.chapter(
             "Detect drift and roll back the model",
-            f"A new savings scheme causes {SALE:,} large transfers between strangers. The "
+            f"A new savings scheme causes {DRIFT_PAYMENTS:,} large transfers between strangers. The "
             "model does not adapt automatically; it reports that the payments have drifted.",
         )
         dice, people = Random(SEED), [each.account for each in self.town.people if each.account in self.customers]  # fmt: skip
-        moves = [replace(self.usual[0], payer=payer, payee=payee, amount_minor=dice.randint(1_000_00, 4_000_00)) for payer, payee in (dice.sample(people, 2) for _ in range(SALE))]  # fmt: skip
+        moves = [replace(self.usual[0], payer=payer, payee=payee, amount_minor=dice.randint(1_000_00, 4_000_00)) for payer, payee in (dice.sample(people, 2) for _ in range(DRIFT_PAYMENTS))]  # fmt: skip
         for bank in self.network.members:
             own = [each for each in moves if self.customers[each.payer].bank == bank]
             self.send(bank, [transfer(self.press, self.customers, each) for each in own])
@@ -228,7 +236,7 @@ class Story:
 
     # -- helpers --
 
-    def pay(self, move: Move) -> Outcome:
+    def pay(self, move: PaymentAttempt) -> Outcome:
         """Submit a payment that may be held to the payer's bank, whose node requests the fraud
         score.
         """

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from demos.browser import Browser, texts
-from demos.display import Stage
-from demos.network import Setting, Terminal, perform
+from demos.display import DemoConsole
+from demos.network import DemoSetup, Terminal, run_demo
 from localnet.load import Load
-from localnet.network import BOOKS, LocalNetwork, Trouble, tallystick
+from localnet.network import BOOKS, LocalNetwork, ScriptError, tallystick
 
 GOVERNOR = ("--as", "central-bank")
 BANK = ("--as", "bank-a")
@@ -43,21 +43,21 @@ LABELS = {"let go": "released", "refused": "denied", "lapsed": "not reviewed"}
 Facts = dict[str, Any]
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the held payments demo. Return 0 if all checks passed."""
-    setting = Setting(
+    setting = DemoSetup(
         "holding payments for manual review",
         books=True,
         window_s=WINDOW_S,
         level=2,
         ready_s=150,
     )
-    return perform(stage, options, setting, tell)
+    return run_demo(stage, options, setting, tell)
 
 
-def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run chapters 2 to 5. Return whether all checks passed, and the summary."""
-    story = Story(stage, network)
+    story = HeldPaymentsDemo(stage, network)
     with Load(network) as load:
         held = story.raise_level() and story.open_accounts()
     held = held and story.wait() and story.decide() and story.lapse() and story.explain()
@@ -71,10 +71,10 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
 
 
 @dataclass
-class Story:
+class HeldPaymentsDemo:
     """The steps of the held payments demo at bank-a, and the state that they share."""
 
-    stage: Stage
+    stage: DemoConsole
     network: LocalNetwork
     facts: Facts = field(default_factory=dict)
     accounts: dict[str, str] = field(default_factory=dict)
@@ -190,7 +190,7 @@ class Story:
         return found
 
     def ask(self, *words: str) -> Facts:
-        """Run a command silently and return its JSON output. Raise `Trouble` if it reports an error
+        """Run a command silently and return its JSON output. Raise `ScriptError` if it reports an error
         or prints no JSON.
         """
         run = subprocess.run(
@@ -203,9 +203,9 @@ class Story:
         try:
             found: Facts = json.loads(run.stdout)
         except ValueError:
-            raise Trouble(run.stdout + run.stderr) from None
+            raise ScriptError(run.stdout + run.stderr) from None
         if "error" in found:
-            raise Trouble(str(found["error"]))
+            raise ScriptError(str(found["error"]))
         return found
 
     def state(self, name: str) -> str:

@@ -23,12 +23,12 @@ from typing import Any, Final
 
 from lxml import etree
 
-from demos.display import Stage
+from demos.display import DemoConsole
 from demos.iso_cross_check import Reader
-from demos.iso_day import BICS, Day, Ordered
-from demos.network import Setting, money, perform
-from localnet.bank_services import BOOKS, HUB, Office, exchange_cards, found_offices
-from localnet.network import OBSERVER, LocalNetwork, Trouble
+from demos.iso_day import BICS, Day, DemoPaymentOrder
+from demos.network import DemoSetup, money, run_demo
+from localnet.bank_services import BOOKS, HUB, BankServices, create_bank_services, exchange_cards
+from localnet.network import OBSERVER, LocalNetwork, ScriptError
 from tallystick.services.books.config import load_config
 from tallystick.services.iso.stored_messages import unsealed
 from tallystick.services.personal_data.vault import open_vault
@@ -48,15 +48,15 @@ LABELS = {"open at the kill": "pending at the crash", "messages read back": "mes
 Facts = dict[str, Any]
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the ISO 20022 demo. Return 0 if all checks passed."""
-    setting = Setting("a day of ISO 20022 messages between four banks", ready_s=150)
-    return perform(stage, options, setting, tell)
+    setting = DemoSetup("a day of ISO 20022 messages between four banks", ready_s=150)
+    return run_demo(stage, options, setting, tell)
 
 
-def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
-    story = Story(stage, network)
+    story = IsoDemo(stage, network)
     held = (
         story.open_offices()
         and story.pay()
@@ -73,15 +73,15 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
 
 
 @dataclass
-class Story:
+class IsoDemo:
     """The steps of the ISO 20022 demo and the state that they share."""
 
-    stage: Stage
+    stage: DemoConsole
     network: LocalNetwork
     facts: Facts = field(default_factory=dict)
     day: Day = field(default_factory=Day)
-    offices: list[Office] = field(default_factory=list)
-    orders: dict[str, list[Ordered]] = field(default_factory=lambda: defaultdict(list))
+    offices: list[BankServices] = field(default_factory=list)
+    orders: dict[str, list[DemoPaymentOrder]] = field(default_factory=lambda: defaultdict(list))
     """The payment orders, by the payer's bank."""
     answers: dict[str, dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
     """The files that each bank's payment hub has collected from its `out` directory, by file
@@ -100,7 +100,7 @@ class Story:
             "A bank's payment hub writes ISO 20022 files to one directory and reads the "
             "responses from another.",
         )
-        self.offices = found_offices(self.network, BICS)
+        self.offices = create_bank_services(self.network, BICS)
         for office in self.offices:
             office.start(BOOKS)
         with self.stage.progress("indexing the ledger and funding the banks", 2) as bar:
@@ -155,10 +155,10 @@ class Story:
             self.day.file(wrong).replace(iban, f"{iban[:-1]}{9 - int(iban[-1])}"),
         )
         with self.stage.progress("waiting for status reports", 4 * PAYMENTS) as bar:
-            self.hand_in_half(1)
+            self.submit_half(1)
             taken = victim.messages / "in" / "customers-1.xml"
             seen = self.wait(lambda: not taken.exists(), bar.advance, 0)
-            self.hand_in_half(2)
+            self.submit_half(2)
             victim.kill(HUB)
             left = PAYMENTS - len(self.ended[victim.bank])
             victim.start(HUB)
@@ -296,19 +296,19 @@ class Story:
             not places, "neither the bank's files nor its backup contain the name or the IBAN"
         )
         return held & self.stage.check(
-            opens_in(office.folder / "books.toml", backup, gone.name) == (True, False),
+            decryptable_in_backup(office.folder / "books.toml", backup, gone.name) == (True, False),
             "the current keys decrypt other customers' messages in the backup, but not this "
             "customer's",
         )
 
     # -- helpers --
 
-    def each(self, work: Callable[[Office], object]) -> None:
+    def each(self, work: Callable[[BankServices], object]) -> None:
         """Run `work` for all banks in parallel."""
         with ThreadPoolExecutor(len(self.offices)) as together:
             list(together.map(work, self.offices))
 
-    def said(self, office: Office, lines: int, *words: str) -> int:
+    def said(self, office: BankServices, lines: int, *words: str) -> int:
         """Run a command in a bank's directory, print the first lines of its output, and return its
         exit status.
         """
@@ -318,20 +318,20 @@ class Story:
             self.stage.quote(fill(line, QUOTE_WIDTH))
         return done.returncode
 
-    def hand_in(self, office: Office, name: str, text: str) -> None:
+    def hand_in(self, office: BankServices, name: str, text: str) -> None:
         """Submit a file as a payment hub would: write it under a temporary name, then rename it."""
         folder = office.messages / "in"
         (folder / f".{name}").write_text(text, "utf-8")
         (folder / f".{name}").rename(folder / name)
 
-    def hand_in_half(self, half: int) -> None:
+    def submit_half(self, half: int) -> None:
         """Submit the first or second half of each bank's payments."""
         for office in self.offices:
             payments = self.orders[office.bank][half - 1 :: 2]
             self.hand_in(office, f"customers-{half}.xml", self.day.file(payments))
 
     def collect(self) -> None:
-        """Collect the new files from each bank's gateway. Raise `Trouble` if a payment has two
+        """Collect the new files from each bank's gateway. Raise `ScriptError` if a payment has two
         different final statuses.
         """
         for office in self.offices:
@@ -341,9 +341,9 @@ class Story:
                 for path in sorted((office.messages / folder).glob("*.xml")):
                     content = kept[office.bank][path.name] = path.read_bytes()
                     path.unlink()
-                    for uetr, status in final_in(content):
+                    for uetr, status in final_statuses(content):
                         if ended.setdefault(uetr, status) != status:
-                            raise Trouble(f"payment {uetr} has two different final statuses")
+                            raise ScriptError(f"payment {uetr} has two different final statuses")
 
     def wait(
         self,
@@ -352,12 +352,12 @@ class Story:
         seen: int = 0,
     ) -> int:
         """Collect files until `holds` returns true, reporting new final statuses to `advance`.
-        Raise `Trouble` on timeout.
+        Raise `ScriptError` on timeout.
         """
         until = time.monotonic() + SECONDS_MAX
         while not holds():
             if time.monotonic() > until:
-                raise Trouble(
+                raise ScriptError(
                     f"messages are still missing after {SECONDS_MAX:.0f} s; see "
                     f"{self.network.folder}/offices/*/hub.log"
                 )
@@ -368,7 +368,7 @@ class Story:
             seen = now
         return seen
 
-    def report(self, office: Office) -> list[int]:
+    def report(self, office: BankServices) -> list[int]:
         """Return the closing balance of a bank's report in two ways: as stated, and as the opening
         balance plus the entries.
         """
@@ -411,7 +411,7 @@ class Story:
         return [closing, opening + entries]
 
 
-def final_in(content: bytes) -> Iterator[tuple[str, str]]:
+def final_statuses(content: bytes) -> Iterator[tuple[str, str]]:
     """Yield (UETR, status) for each payment that has a final status in a status report."""
     for part in etree.fromstring(content).iter("{*}TxInfAndSts"):
         uetr, status = part.findtext("{*}OrgnlUETR"), part.findtext("{*}TxSts")
@@ -429,7 +429,7 @@ def text_of(content: bytes, tag: str) -> str:
     return str(next(etree.fromstring(content).iter(f"{{*}}{tag}")).text)
 
 
-def opens_in(config: Path, backup: Path, name: str) -> tuple[bool, bool]:
+def decryptable_in_backup(config: Path, backup: Path, name: str) -> tuple[bool, bool]:
     """Try the current keys on a backup of the bank's store. Return whether they decrypt any
     message, and whether a decrypted message contains `name`.
     """

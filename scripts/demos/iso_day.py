@@ -37,7 +37,7 @@ class Customer:
 
 
 @dataclass(frozen=True, slots=True)
-class Ordered:
+class DemoPaymentOrder:
     """A customer's payment order."""
 
     uetr: str
@@ -64,11 +64,11 @@ class Day:
         name = f"{_FIRST[at]} {self._random.choice(_LAST)}"
         return Customer(name, town, country, iban(country, number), bic)
 
-    def payments(self, bic: str, count: int) -> list[Ordered]:
+    def payments(self, bic: str, count: int) -> list[DemoPaymentOrder]:
         """Return `count` payments from one bank's customers to customers of the other banks."""
         others = [each for other in BICS if other != bic for each in self.customers[other]]
         return [
-            Ordered(
+            DemoPaymentOrder(
                 str(uuid.UUID(int=self._random.getrandbits(128), version=4)),
                 self._random.choice(self.customers[bic]),
                 self._random.choice(others),
@@ -78,11 +78,11 @@ class Day:
             for _ in range(count)
         ]
 
-    def file(self, payments: Sequence[Ordered]) -> str:
+    def file(self, payments: Sequence[DemoPaymentOrder]) -> str:
         """Return an XML file with one pacs.008 message per payment, in a single envelope."""
         return f'<?xml version="1.0" encoding="UTF-8"?>\n<Messages>\n{"".join(self._transfers(payments))}</Messages>\n'
 
-    def _transfers(self, payments: Sequence[Ordered]) -> Iterator[str]:
+    def _transfers(self, payments: Sequence[DemoPaymentOrder]) -> Iterator[str]:
         for each in payments:
             name = each.uetr[:8].upper()
             yield (

@@ -18,10 +18,10 @@ import msgspec
 
 import demos.day
 import demos.expected_balances
-from demos.bank_clients import Day, Tellers
-from demos.display import Stage
-from demos.dropped_connection import dying_line
-from demos.network import Setting, Terminal, perform
+from demos.bank_clients import BankWallets, DayResults
+from demos.display import DemoConsole
+from demos.dropped_connection import dropping_connections
+from demos.network import DemoSetup, Terminal, run_demo
 from demos.plaintext_search import readable, unseal
 from demos.settlement import DAY, PAYMENTS_PER_S
 from localnet.network import OBSERVER, LocalNetwork
@@ -41,14 +41,14 @@ Facts = dict[str, Any]
 """The summary that `--json` writes."""
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the ledger demo. Return 0 if all checks passed."""
     headline = "proof and recovery when things go wrong"
-    setting = Setting(headline, observer=False, window_s=WINDOW_S)
-    return perform(stage, options, setting, tell)
+    setting = DemoSetup(headline, observer=False, window_s=WINDOW_S)
+    return run_demo(stage, options, setting, tell)
 
 
-def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run chapters 2 to 8. Return whether all checks passed, and the summary."""
     terminal, facts = Terminal(stage, network.folder), Facts()
     lost = lose_a_payment(terminal, network)
@@ -56,7 +56,7 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
     held = prove_the_loss(terminal, lost, facts)
     held &= join(stage, network, facts)
     held &= steal_a_disk(terminal, network, day, facts)
-    held &= flip_and_mend(terminal, network, facts)
+    held &= corrupt_and_repair(terminal, network, facts)
     held &= restore_the_backup(terminal, network, facts)
     facts["state_roots"] = network.wait_same_state(network.running)
     stage.table("Summary", closing_rows(facts))
@@ -73,7 +73,7 @@ def lose_a_payment(terminal: Terminal, network: LocalNetwork) -> list[str]:
         "was received, so it must not pay again yet.",
     )
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
-    with dying_line(network, network.folder / "dying-line.json"):
+    with dropping_connections(network, network.folder / "dying-line.json"):
         code, said = terminal.run(
             *("pay", roots["bank-b"], "12.50", "USD", "--as", "bank-a"),
             *("--network", "dying-line.json", "--keep", "signed.txt"),
@@ -83,7 +83,7 @@ def lose_a_payment(terminal: Terminal, network: LocalNetwork) -> list[str]:
     return re.findall(r"(?m)^ +(?:account|id|digest) +([0-9a-f]+)$", said)
 
 
-async def settle_a_morning(stage: Stage, network: LocalNetwork) -> Day:
+async def settle_a_morning(stage: DemoConsole, network: LocalNetwork) -> DayResults:
     rows = list(demos.expected_balances.read(DAY))
     issues = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK][:PAYMENTS]
@@ -93,7 +93,7 @@ async def settle_a_morning(stage: Stage, network: LocalNetwork) -> Day:
         f"Open {len(names)} customer accounts and send the first {PAYMENTS:,} payments from "
         f"{DAY.name}.",
     )
-    async with Tellers(network) as tellers:
+    async with BankWallets(network) as tellers:
         steps = len(names) + len(issues) + len(payments)
         with stage.progress("opening accounts and sending payments", steps) as bar:
             await tellers.open_accounts(names, bar.advance)
@@ -120,7 +120,7 @@ def prove_the_loss(terminal: Terminal, lost: list[str], facts: Facts) -> bool:
     return terminal.verify(proof, "the non-inclusion proof")
 
 
-def join(stage: Stage, network: LocalNetwork, facts: Facts) -> bool:
+def join(stage: DemoConsole, network: LocalNetwork, facts: Facts) -> bool:
     stage.chapter(
         "Add a regulator's node",
         "The node starts with an empty disk and downloads a snapshot from the validators. It "
@@ -134,12 +134,12 @@ def join(stage: Stage, network: LocalNetwork, facts: Facts) -> bool:
         return stage.check(False, "the node is running, but did not join from a snapshot")
     stage.quote(joined[0])
     facts["joined_at_height"] = int(joined[1])
-    tell_common_root(stage, network)
+    print_common_root(stage, network)
     return True
 
 
-def tell_common_root(stage: Stage, network: LocalNetwork) -> None:
-    """Print the state root that all running nodes share. Raise `Trouble` if they do not
+def print_common_root(stage: DemoConsole, network: LocalNetwork) -> None:
+    """Print the state root that all running nodes share. Raise `ScriptError` if they do not
     converge.
     """
     roots = network.wait_same_state(network.running)
@@ -147,7 +147,7 @@ def tell_common_root(stage: Stage, network: LocalNetwork) -> None:
     stage.good(f"{len(roots)} nodes have the same state root: {root[:24]}…")
 
 
-def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: Day, facts: Facts) -> bool:
+def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: DayResults, facts: Facts) -> bool:
     stage = terminal.stage
     stage.chapter(
         "Search a stolen disk",
@@ -168,7 +168,7 @@ def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: Day, facts: Fac
     shutil.copytree(network.folder / "backup", stolen / "backup", ignore=public)
     unseal(network.folder / "backup", network.folder_of(BACKED_UP) / KEY, opened)
     facts["readable"] = {}
-    for what, known in known_of(network, day).items():
+    for what, known in values_to_search_for(network, day).items():
         thief, owner = len(readable(stolen, known)), len(readable(opened, known))
         facts["readable"][what] = {"known": len(known), "thief": thief, "owner": owner}
         held &= stage.check(
@@ -178,7 +178,7 @@ def steal_a_disk(terminal: Terminal, network: LocalNetwork, day: Day, facts: Fac
     return held
 
 
-def known_of(network: LocalNetwork, day: Day) -> dict[str, set[bytes]]:
+def values_to_search_for(network: LocalNetwork, day: DayResults) -> dict[str, set[bytes]]:
     """Return the values to search for, by category, encoded as the ledger stores them."""
     receipts = [outcome.receipt for outcome in day.outcomes.values() if outcome.receipt is not None]
     signed = [receipt.transaction for receipt in receipts[:KNOWN]]
@@ -193,7 +193,7 @@ def known_of(network: LocalNetwork, day: Day) -> dict[str, set[bytes]]:
     }
 
 
-def flip_and_mend(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bool:
+def corrupt_and_repair(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bool:
     stage = terminal.stage
     stage.chapter(
         "Detect and repair disk corruption",
@@ -211,7 +211,7 @@ def flip_and_mend(terminal: Terminal, network: LocalNetwork, facts: Facts) -> bo
     held &= stage.check(code == 0, "the ledger was rebuilt, and all data from peers was verified")
     network.start(DAMAGED)
     network.wait_ready(DAMAGED)
-    tell_common_root(stage, network)
+    print_common_root(stage, network)
     return held
 
 
@@ -250,7 +250,7 @@ def restore_the_backup(terminal: Terminal, network: LocalNetwork, facts: Facts) 
     held &= stage.check(proven, "the original backup was restored, and its state root verified")
     network.start(OBSERVER)
     network.wait_ready(OBSERVER)
-    tell_common_root(stage, network)
+    print_common_root(stage, network)
     return held
 
 

@@ -1,7 +1,7 @@
 """Shared steps of all demos: creating the network, running CLI commands in its directory, and
 stopping it unless `--keep` is given.
 
-`perform` passes a stage and a running network to a demo's scenario, which returns whether all
+`run_demo` passes a stage and a running network to a demo's scenario, which returns whether all
 checks passed and a summary for `--json`. Output formatting is in `demos.display`, and process
 management is in `localnet.network`.
 """
@@ -18,18 +18,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from demos.display import Stage
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble, stop_left_over, tallystick
+from demos.display import DemoConsole
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, stop_left_over, tallystick
 from tallystick.contracts.protocol_levels import NEWEST
 
-WHAT = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
+ROLE_LABELS = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
 
-Story = Callable[[Stage, LocalNetwork], tuple[bool, dict[str, Any]]]
+DemoScenario = Callable[[DemoConsole, LocalNetwork], tuple[bool, dict[str, Any]]]
 """A demo scenario. It returns whether all checks passed, and the summary for `--json`."""
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class DemoSetup:
     """The initial network configuration for a demo."""
 
     headline: str
@@ -49,7 +49,9 @@ class Setting:
     """
 
 
-def perform(stage: Stage, options: argparse.Namespace, setting: Setting, story: Story) -> int:
+def run_demo(
+    stage: DemoConsole, options: argparse.Namespace, setting: DemoSetup, story: DemoScenario
+) -> int:
     """Create a network, run a demo scenario on it and clean up. Return 0 if all checks passed."""
     began = time.monotonic()
     folder = options.folder.resolve()
@@ -68,14 +70,14 @@ def perform(stage: Stage, options: argparse.Namespace, setting: Setting, story: 
         f"in {folder}[/]"
     )
     if options.keep and finished:
-        show_how_to_go_on(stage, network)
+        print_next_steps(stage, network)
     elif finished:
         stage.console.print("[dim]Add --keep to leave the network running and try it yourself.[/]")
     return 0 if finished else 1
 
 
 def make_network(
-    stage: Stage, folder: Path, options: argparse.Namespace, setting: Setting
+    stage: DemoConsole, folder: Path, options: argparse.Namespace, setting: DemoSetup
 ) -> LocalNetwork:
     nodes = "one validator for each of four banks" + (
         ", plus a regulator's observer" if setting.observer else ""
@@ -86,7 +88,7 @@ def make_network(
     stop_left_over(folder)
     if folder.exists():
         if not (folder / "genesis.json").is_file() and any(folder.iterdir()):
-            raise Trouble(
+            raise ScriptError(
                 f"{folder} is not empty and does not contain a network; choose another directory "
                 "with --folder"
             )
@@ -112,7 +114,7 @@ def make_network(
         network.stop()
         raise
     for name in names:
-        what = WHAT.get(name, "validator")
+        what = ROLE_LABELS.get(name, "validator")
         stage.tell(
             f"{name:10} process {network.running[name].pid:<8} {network.endpoint(name)[0]}   [dim]{what}[/]"
         )
@@ -125,7 +127,7 @@ class Terminal:
     output.
     """
 
-    stage: Stage
+    stage: DemoConsole
     folder: Path
 
     def run(self, *words: str, last: int = 0) -> tuple[int, str]:
@@ -170,7 +172,7 @@ def with_a_changed_byte(document: bytes) -> bytes:
     return document[:at] + digit + document[at + 1 :]
 
 
-def show_how_to_go_on(stage: Stage, network: LocalNetwork) -> None:
+def print_next_steps(stage: DemoConsole, network: LocalNetwork) -> None:
     here, command = network.folder, Path(sys.executable).with_name("tallystick")
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
     stage.console.print("\n[bold]The network is still running[/]")

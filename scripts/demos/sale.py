@@ -2,14 +2,14 @@
 once.
 """
 
-from demos.display import Stage
+from demos.display import DemoConsole
 from demos.network import Terminal
 from localnet.network import LocalNetwork
 
 PRICE = ("12.50", "USD")
 
 
-def sell(stage: Stage, network: LocalNetwork) -> bool:
+def sell(stage: DemoConsole, network: LocalNetwork) -> bool:
     """Create a payment request and pay it twice. Return whether exactly one payment was made."""
     stage.chapter(
         "Pay a shop's QR code",

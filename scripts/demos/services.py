@@ -19,14 +19,14 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from demos.backend import BANK, SERVICES, BackEnd
-from demos.display import Stage
-from demos.network import Setting, Terminal, money, perform
+from demos.display import DemoConsole
+from demos.network import DemoSetup, Terminal, money, run_demo
 from demos.totals import in_kafka, in_ledger, in_postgres, in_redis
 from localnet.load import Load
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, Trouble, wait_until
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, wait_until
 from servers.keycloak_login import sign_in
 from servers.keycloak_realms import SignOn
-from servers.server_folder import kept_folder
+from servers.server_folder import servers_root
 
 HEADLINE = "a bank's back end survives the crash of each service"
 AMOUNT = "12.50"
@@ -41,9 +41,9 @@ Facts = dict[str, Any]
 T = TypeVar("T")
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the services demo. Return 0 if all checks passed."""
-    story = Story(stage, kept_folder(None) / "demo")
+    story = ServicesDemo(stage, servers_root(None) / "demo")
 
     def found(folder: Path) -> LocalNetwork:
         network = LocalNetwork.init(folder, keep=options.keep, engine=options.engine)
@@ -52,10 +52,10 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
     kept = False
     try:
-        setting = Setting(
+        setting = DemoSetup(
             "a bank's back end survives the crash of each service", books=True, found=found
         )
-        code = perform(stage, options, setting, lambda _, network: story.tell(network))
+        code = run_demo(stage, options, setting, lambda _, network: story.tell(network))
         kept = options.keep and code == 0
     finally:
         if not kept:
@@ -64,10 +64,10 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
 
 
 @dataclass
-class Story:
+class ServicesDemo:
     """The steps of the services demo and the results that they record."""
 
-    stage: Stage
+    stage: DemoConsole
     folder: Path
     facts: Facts = field(default_factory=lambda: {"settled_after_ms": {}})
     _back_end: BackEnd | None = None
@@ -76,13 +76,13 @@ class Story:
     @property
     def back_end(self) -> BackEnd:
         if self._back_end is None:
-            raise Trouble("the services have not been started")
+            raise ScriptError("the services have not been started")
         return self._back_end
 
     @property
     def sign_on(self) -> SignOn:
         if self._sign_on is None:
-            raise Trouble("the identity provider has not been started")
+            raise ScriptError("the identity provider has not been started")
         return self._sign_on
 
     def stop(self) -> None:
@@ -96,7 +96,7 @@ class Story:
         stage = self.stage
         stage.tell("The first run installs the services, which takes a few minutes.")
         back_end = self._back_end = BackEnd(self.folder, network)
-        back_end.remove_old()
+        back_end.remove_previous_run()
         with ThreadPoolExecutor(1) as aside:  # Keycloak is the slowest to start
             issuer = aside.submit(timed, back_end.sign_on)
             for name, what in (
@@ -209,7 +209,7 @@ class Story:
             wait_until(settled, f"no payment settled while {name} was down", SETTLES_S)
             self.facts["settled_after_ms"][name] = round(1000 * (time.monotonic() - began))
             _, seconds = timed(partial(self.back_end.start, name))
-            found = load.look_after()
+            found = load.confirm_settled()
             self.stage.good(f"{name:10} killed, recovered in {seconds:3.0f} s; {found:6,} payments settled")  # fmt: skip
 
     def compare(self, network: LocalNetwork, accounts: list[str]) -> bool:

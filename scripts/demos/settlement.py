@@ -17,10 +17,10 @@ from typing import Any
 import demos.day
 import demos.expected_balances
 import demos.sale
-from demos.bank_clients import Day, Tellers
-from demos.display import Stage
+from demos.bank_clients import BankWallets, DayResults
+from demos.display import DemoConsole
 from demos.expected_balances import Books, Row
-from demos.network import Setting, Terminal, money, perform
+from demos.network import DemoSetup, Terminal, money, run_demo
 from localnet.network import OBSERVER, LocalNetwork
 
 DAY = Path(__file__).with_name("day.csv")
@@ -33,7 +33,7 @@ KILL_AT, RESTART_AT = 0.35, 0.65
 
 
 @dataclass(slots=True)
-class Night:
+class LeaderCrash:
     """Details of the leader crash that the demo causes."""
 
     leader: str = ""
@@ -44,28 +44,30 @@ class Night:
     """The survivor's height just after the leader was killed."""
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the settlement demo. Return 0 if all checks passed."""
-    setting = Setting("four banks settle a day of payments and verify every outcome", books=True)
-    return perform(stage, options, setting, lambda *cast: asyncio.run(tell(*cast)))
+    setting = DemoSetup("four banks settle a day of payments and verify every outcome", books=True)
+    return run_demo(stage, options, setting, lambda *cast: asyncio.run(tell(*cast)))
 
 
-async def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
+async def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
     rows = list(demos.expected_balances.read(DAY))
     morning = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK]
-    async with Tellers(network) as tellers:
-        books = demos.expected_balances.add_up(rows, *tellers.limits)
+    async with BankWallets(network) as tellers:
+        books = demos.expected_balances.compute_expected_totals(rows, *tellers.limits)
         await issue(stage, tellers, morning, payments)
         day, night = await settle_day(stage, network, tellers, payments)
-        held, result = await close_books(stage, network, tellers, day, night, books)
+        held, result = await reconcile_ledger(stage, network, tellers, day, night, books)
     held &= verify_offline(stage, network, day)
     held &= await asyncio.to_thread(demos.sale.sell, stage, network)
     return held, result
 
 
-async def issue(stage: Stage, tellers: Tellers, morning: list[Row], payments: list[Row]) -> None:
+async def issue(
+    stage: DemoConsole, tellers: BankWallets, morning: list[Row], payments: list[Row]
+) -> None:
     stage.chapter(
         "Open accounts and issue money",
         "The banks open customer accounts. The central bank issues dollars and euros.",
@@ -82,14 +84,14 @@ async def issue(stage: Stage, tellers: Tellers, morning: list[Row], payments: li
 
 
 async def settle_day(
-    stage: Stage, network: LocalNetwork, tellers: Tellers, payments: list[Row]
-) -> tuple[Day, Night]:
+    stage: DemoConsole, network: LocalNetwork, tellers: BankWallets, payments: list[Row]
+) -> tuple[DayResults, LeaderCrash]:
     stage.chapter(
         "Settle a day of payments and crash the leader",
         f"The wallet SDK signs {len(payments):,} payments from {DAY.name} and submits them to "
         "the four validators.",
     )
-    night = Night()
+    night = LeaderCrash()
     with stage.progress("payments", len(payments)) as bar:
         running = asyncio.create_task(tellers.play(payments, PAYMENTS_PER_S, bar.advance))
         day = tellers.day
@@ -115,7 +117,7 @@ async def settle_day(
     return day, night
 
 
-async def catch_up(stage: Stage, network: LocalNetwork, night: Night) -> None:
+async def catch_up(stage: DemoConsole, network: LocalNetwork, night: LeaderCrash) -> None:
     """Restart the killed validator, and wait while it fetches and verifies the blocks that it
     missed.
     """
@@ -139,7 +141,7 @@ def height(network: LocalNetwork, name: str) -> int:
     return int(network.status(name)["height"])
 
 
-async def reached(day: Day, running: asyncio.Task[None], payments: int) -> None:
+async def reached(day: DayResults, running: asyncio.Task[None], payments: int) -> None:
     """Wait until `payments` payments are final or the `running` task has ended."""
     while day.done < payments and not running.done():
         await asyncio.sleep(0.02)
@@ -147,8 +149,13 @@ async def reached(day: Day, running: asyncio.Task[None], payments: int) -> None:
         await running
 
 
-async def close_books(
-    stage: Stage, network: LocalNetwork, tellers: Tellers, day: Day, night: Night, books: Books
+async def reconcile_ledger(
+    stage: DemoConsole,
+    network: LocalNetwork,
+    tellers: BankWallets,
+    day: DayResults,
+    night: LeaderCrash,
+    books: Books,
 ) -> tuple[bool, dict[str, Any]]:
     stage.chapter(
         "Reconcile the ledger",
@@ -198,7 +205,7 @@ async def close_books(
     return ok, result
 
 
-def closing_rows(result: dict[str, Any], day: Day) -> list[tuple[str, str]]:
+def closing_rows(result: dict[str, Any], day: DayResults) -> list[tuple[str, str]]:
     rows = [("settled", f"{result['settled']:,}")]
     rows += [(f"rejected: {reason}", f"{count:,}") for reason, count in result["rejected"].items()]
     rows += [
@@ -216,7 +223,7 @@ def closing_rows(result: dict[str, Any], day: Day) -> list[tuple[str, str]]:
     return rows
 
 
-def verify_offline(stage: Stage, network: LocalNetwork, day: Day) -> bool:
+def verify_offline(stage: DemoConsole, network: LocalNetwork, day: DayResults) -> bool:
     stage.chapter(
         "Verify receipts offline",
         "Verification needs only the receipt and the genesis file. It does not contact the "

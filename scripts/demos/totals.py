@@ -13,7 +13,7 @@ from demos.backend import BackEnd
 from demos.cache_contents import balances_in
 from localnet.bulk_client import NodeClient
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
-from servers.patroni import Trio
+from servers.patroni import PatroniCluster
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.services.books.cache.factory import seal_of
 from tallystick.services.books.config import load_config
@@ -36,7 +36,7 @@ async def in_ledger(network: LocalNetwork, accounts: Iterable[str]) -> dict[str,
     return found
 
 
-def in_postgres(trio: Trio) -> dict[str, int]:
+def in_postgres(trio: PatroniCluster) -> dict[str, int]:
     """Return the balances in the PostgreSQL primary, read with SQL."""
     primary = next(each for each in trio.servers() if each.name == trio.primary())
     rows = primary.sql("select account, asset, balance_minor from v1_balances", "books")

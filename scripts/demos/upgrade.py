@@ -15,8 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from demos.display import Stage
-from demos.network import Setting, Terminal, perform
+from demos.display import DemoConsole
+from demos.network import DemoSetup, Terminal, run_demo
 from localnet.load import Load
 from localnet.network import OBSERVER, LocalNetwork
 from localnet.releases import EARLIER_VERSION, TODAY, MixedNetwork, earlier_release
@@ -45,7 +45,7 @@ Facts = dict[str, Any]
 """The summary that `--json` writes."""
 
 
-def play(stage: Stage, options: argparse.Namespace) -> int:
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the upgrade demo. Return 0 if all checks passed."""
     with TemporaryDirectory(prefix="tallystick-release-") as place:
         python = earlier_release(Path(place))
@@ -55,18 +55,18 @@ def play(stage: Stage, options: argparse.Namespace) -> int:
                 folder, python, options.engine, auditor=False, keep=options.keep
             )
 
-        setting = Setting(
+        setting = DemoSetup(
             f"upgrading from {EARLIER_VERSION} to {__version__} while payments continue",
             found=found,
         )
-        return perform(stage, options, setting, tell)
+        return run_demo(stage, options, setting, tell)
 
 
-def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
+def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run the chapters after the first. Return whether all checks passed, and the summary."""
     assert isinstance(network, MixedNetwork)  # created in `play`
     with Load(network) as load:
-        story = Story(stage, network, load)
+        story = UpgradeDemo(stage, network, load)
         held = story.replace_nodes() and story.raise_level() and story.change_a_limit()
         gap_s = load.longest_gap_s(story.began_s)
     facts = story.facts | {"payments": load.settled, "longest_gap_ms": round(1000 * gap_s)}
@@ -85,10 +85,10 @@ def tell(stage: Stage, network: LocalNetwork) -> tuple[bool, Facts]:
 
 
 @dataclass
-class Story:
+class UpgradeDemo:
     """The steps of the upgrade demo, which run while the banks send payments."""
 
-    stage: Stage
+    stage: DemoConsole
     network: MixedNetwork
     load: Load
     facts: Facts = field(default_factory=dict)

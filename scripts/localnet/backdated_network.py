@@ -16,9 +16,9 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
-from localnet.bulk_client import Press, keystore_signer
-from localnet.network import LocalNetwork, Trouble, free_ports
-from tallystick.cli.bootstrap.network_init import Plan, found
+from localnet.bulk_client import TransactionFactory, keystore_signer
+from localnet.network import LocalNetwork, ScriptError, free_ports
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
@@ -41,7 +41,7 @@ from tallystick.services.fraud.synthetic.population import (
     FIRM_LIMIT_MINOR,
     MINUTE_MS,
     PERSON_LIMIT_MINOR,
-    Move,
+    PaymentAttempt,
     Town,
 )
 from tallystick.wallet.keys.signers import LocalSigner
@@ -63,7 +63,7 @@ class Customer:
     signer: LocalSigner
 
 
-def found_days_ago(folder: Path, days: int) -> None:
+def create_backdated_network(folder: Path, days: int) -> None:
     """Create a network of four banks in `folder`, dated `days` days ago, with the AML limits that
     simulated towns assume.
     """
@@ -72,12 +72,12 @@ def found_days_ago(folder: Path, days: int) -> None:
         for tier, cap_minor in ((PERSON, PERSON_LIMIT_MINOR), (FIRM, FIRM_LIMIT_MINOR))
         for rule, times in ((1, 1), (4, 20))
     )
-    plan = Plan(folder, 4, 4, free_ports(12), "tallystick", rules=rules)
+    plan = NetworkPlan(folder, 4, 4, free_ports(12), "tallystick", rules=rules)
     found(plan, time.time_ns() // 1_000_000 - days * DAY_MS)
 
 
-def live_through(
-    network: LocalNetwork, town: Town, names: Iterable[bytes], moves: Sequence[Move]
+def write_history(
+    network: LocalNetwork, town: Town, names: Iterable[bytes], moves: Sequence[PaymentAttempt]
 ) -> dict[bytes, Customer]:
     """Open and fund an account for each of `names`, and write `moves` to the ledger at their
     simulated times.
@@ -102,7 +102,9 @@ def live_through(
     return customers
 
 
-def transfer(press: Press, customers: dict[bytes, Customer], move: Move) -> bytes:
+def transfer(
+    press: TransactionFactory, customers: dict[bytes, Customer], move: PaymentAttempt
+) -> bytes:
     """Return a simulated payment as a signed `Transfer`."""
     payer, payee = customers[move.payer], customers[move.payee].account
     return press.transfer(payer.signer, payer.account, payee, ASSET, move.amount_minor, token_bytes(32))  # fmt: skip
@@ -114,7 +116,7 @@ def copy_ledger(source: Path, folder: Path) -> None:
     shutil.copy(source / "keys" / "storage.key", folder / "keys" / "storage.key")
 
 
-def guarded(path: Path, height: Height, link: Link) -> bytes:
+def write_guard_file(path: Path, height: Height, link: Link) -> bytes:
     """Write a new double-sign guard file that records a vote for this block, and return the record.
     It is the same for every validator.
     """
@@ -139,7 +141,7 @@ class _Blocks:
     """Builds and certifies blocks as the validators would have."""
 
     def __init__(self, network: LocalNetwork, store: NodeStore) -> None:
-        self.press = Press.of(network)
+        self.press = TransactionFactory.of(network)
         genesis = self.press.genesis
         self.press.now_ms = genesis.created_ms
         self._store = store
@@ -155,7 +157,7 @@ class _Blocks:
         bodies = [each for each in map(self._checker.check, raws) if isinstance(each, CheckedBody)]
         parent, time_ms = ledger.link, max(ledger.time_ms, self.press.now_ms or 0)
         if len(bodies) < len(raws) or ledger.block_fault(parent, time_ms, bodies) is not None:
-            raise Trouble(f"backdated block {ledger.height + 1} is invalid")
+            raise ScriptError(f"backdated block {ledger.height + 1} is invalid")
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         position = ledger.members.epoch, View(0), Height(layer.header.height)
         said = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
@@ -174,7 +176,7 @@ class _Blocks:
         after the last block.
         """
         ledger = self._ledger
-        records = {guarded(keys / "guard", ledger.height, ledger.link) for keys in self._keys.values()}  # fmt: skip
+        records = {write_guard_file(keys / "guard", ledger.height, ledger.link) for keys in self._keys.values()}  # fmt: skip
         engine = RECORD.encode(EngineRecord(View(0), self._last, None))
         self._store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine}])  # fmt: skip
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from localnet.network import (
+    ChildProcess,
     LocalNetwork,
-    Running,
-    Trouble,
+    ScriptError,
     free_ports,
     tail,
     tallystick,
@@ -47,7 +47,7 @@ listen = "127.0.0.1:{port}"
 
 
 @dataclass(frozen=True, slots=True)
-class Office:
+class BankServices:
     """One bank's books service and ISO 20022 gateway."""
 
     network: LocalNetwork
@@ -108,7 +108,7 @@ class Office:
                 cwd=self.folder, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=self.network.keep,
             )  # fmt: skip
         name = self.name_of(what)
-        self.network.running[name] = Running(name, process, log)
+        self.network.running[name] = ChildProcess(name, process, log)
         self.network.write_pids()
 
     def kill(self, what: str) -> None:
@@ -116,10 +116,10 @@ class Office:
         self.network.kill(self.name_of(what))
 
     def answers(self, what: str) -> bool:
-        """Return whether the service responds to requests. Raise `Trouble` if it has exited."""
+        """Return whether the service responds to requests. Raise `ScriptError` if it has exited."""
         running = self.network.running[self.name_of(what)]
         if running.process.poll() is not None:
-            raise Trouble(
+            raise ScriptError(
                 f"{running.name} exited with status {running.process.returncode}:\n"
                 f"{tail(running.log)}"
             )
@@ -135,14 +135,14 @@ class Office:
             connection.close()
 
     def wait_for(self, what: str, timeout_s: float = 180.0) -> None:
-        """Wait until the service responds. Raise `Trouble` with the tail of its log if it does not
+        """Wait until the service responds. Raise `ScriptError` with the tail of its log if it does not
         start.
         """
         until = time.monotonic() + timeout_s
         while not self.answers(what):
             if time.monotonic() > until:
                 log = self.network.running[self.name_of(what)].log
-                raise Trouble(
+                raise ScriptError(
                     f"{self.name_of(what)} did not respond within {timeout_s:.0f} s:\n{tail(log)}"
                 )
             time.sleep(0.1)
@@ -154,27 +154,30 @@ class Office:
         )
 
     def must(self, *words: str) -> dict[str, Any]:
-        """Run a command with `--json` and return the parsed output. Raise `Trouble` if it fails."""
+        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it fails."""
         done = self.run(*words, "--json")
         if done.returncode != 0:
-            raise Trouble(f"{self.bank}: tallystick {' '.join(words)}: {done.stdout}{done.stderr}")
+            raise ScriptError(
+                f"{self.bank}: tallystick {' '.join(words)}: {done.stdout}{done.stderr}"
+            )
         return dict(json.loads(done.stdout or "{}"))
 
 
-def found_offices(network: LocalNetwork, bics: Iterable[str]) -> list[Office]:
-    """Create an `Office` for each bank that has a validator, in the order of the banks."""
+def create_bank_services(network: LocalNetwork, bics: Iterable[str]) -> list[BankServices]:
+    """Create an `BankServices` for each bank that has a validator, in the order of the banks."""
     first = urlsplit(network.document["endpoints"][0]["url"]).port or 0
     banks = dict(zip(network.members, bics, strict=True))
     port = free_ports(2 * len(banks), first + 100)
     offices = [
-        Office(network, bank, bic, port + 2 * at) for at, (bank, bic) in enumerate(banks.items())
+        BankServices(network, bank, bic, port + 2 * at)
+        for at, (bank, bic) in enumerate(banks.items())
     ]
     for each in offices:
         each.found()
     return offices
 
 
-async def exchange_cards(offices: Sequence[Office]) -> None:
+async def exchange_cards(offices: Sequence[BankServices]) -> None:
     """Create each gateway's descriptor and make the other gateways trust it, as
     `tallystick iso card` and `iso trust` do.
     """

@@ -17,7 +17,7 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
-from localnet.network import LocalNetwork, Trouble
+from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.proofs.receipts import BUNDLE, Outcome
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
@@ -97,7 +97,7 @@ class NodeClient:
         if response.status in (429, 503):
             return Reply((), (), response.status)
         if response.status != 200:
-            raise Trouble(
+            raise ScriptError(
                 f"{self._url} returned HTTP {response.status}: "
                 f"{content[:300].decode(errors='replace')}"
             )
@@ -105,11 +105,11 @@ class NodeClient:
         return Reply(tuple(Row(*row) for row in rows), tuple(bundles))
 
     async def get(self, path: str) -> dict[str, Any]:
-        """GET `path` and return its JSON object. Raise `Trouble` unless the status is 200."""
+        """GET `path` and return its JSON object. Raise `ScriptError` unless the status is 200."""
         async with self._session.get(self._base + path, ssl=self._context) as response:
             content = await response.read()
         if response.status != 200:
-            raise Trouble(
+            raise ScriptError(
                 f"{path} returned HTTP {response.status}: {content[:300].decode(errors='replace')}"
             )
         return dict(json.loads(content))
@@ -129,7 +129,7 @@ class NodeClient:
         await self.close()
 
 
-class Press:
+class TransactionFactory:
     """Builds and signs transactions for one network."""
 
     def __init__(self, genesis: Genesis) -> None:
@@ -144,7 +144,7 @@ class Press:
         """The time from which deadlines are computed, or None to use the system clock."""
 
     @classmethod
-    def of(cls, network: LocalNetwork) -> "Press":
+    def of(cls, network: LocalNetwork) -> "TransactionFactory":
         return cls(genesis_from_json((network.folder / "genesis.json").read_bytes()))
 
     def root(self, participant: str) -> AccountId:
@@ -250,7 +250,7 @@ def limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
             found.setdefault(int(rule["tier"]), {})[int(rule["rule"])] = int(rule["limit_minor"])
     whole = {tier: by_rule for tier, by_rule in found.items() if {1, 4} <= set(by_rule)}
     if not whole:
-        raise Trouble(
+        raise ScriptError(
             f"no tier of this network has both a per-payment and a 24-hour limit for {asset}"
         )
     tier = max(whole, key=lambda number: (whole[number][4], whole[number][1]))
@@ -276,7 +276,7 @@ def outcomes(reply: Reply) -> dict[bytes, Outcome]:
 async def settle(
     client: NodeClient, raws: Sequence[bytes], timeout_ms: int = 30_000
 ) -> list[Outcome]:
-    """Submit transactions in batches and return their outcomes in order. Raise `Trouble` if any is
+    """Submit transactions in batches and return their outcomes in order. Raise `ScriptError` if any is
     not accepted or does not become final.
     """
     results: list[Outcome] = []
@@ -285,7 +285,7 @@ async def settle(
         found = outcomes(reply)
         if reply.status != 200 or len(found) != len(reply.rows):
             open_rows = [row for row in reply.rows if row.state != FINAL]
-            raise Trouble(
+            raise ScriptError(
                 f"{len(open_rows)} of {len(reply.rows)} transactions have no outcome (HTTP "
                 f"{reply.status}): {open_rows[:2]}"
             )

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from localnet.network import (
     BOOKS,
+    ChildProcess,
     LocalNetwork,
-    Running,
-    Trouble,
+    ScriptError,
     free_ports,
     tallystick,
     wait_until,
@@ -65,7 +65,7 @@ class ScoredNetwork(LocalNetwork):
         return account
 
     def said(self, *words: str) -> dict[str, Any]:
-        """Run a command with `--json` and return the parsed output. Raise `Trouble` if it reports
+        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it reports
         an error.
         """
         command = tallystick(*words, "--json")
@@ -73,9 +73,9 @@ class ScoredNetwork(LocalNetwork):
         try:
             found: dict[str, Any] = json.loads(run.stdout)
         except ValueError:
-            raise Trouble(run.stdout + run.stderr) from None
+            raise ScriptError(run.stdout + run.stderr) from None
         if "error" in found:
-            raise Trouble(str(found["error"]))
+            raise ScriptError(str(found["error"]))
         return found
 
     def wait_scored(self, timeout_s: float = 180.0) -> None:
@@ -91,7 +91,7 @@ class ScoredNetwork(LocalNetwork):
             return {"name": FRAUD, "url": f"http://127.0.0.1:{self.port}"}
         return LocalNetwork.entry(self, name)
 
-    def start(self, name: str, *options: str) -> Running:
+    def start(self, name: str, *options: str) -> ChildProcess:
         if name != FRAUD:
             return LocalNetwork.start(self, name, *options)
         command = tallystick("fraud", "run", "--config", str(self.folder / "fraud.toml"), *options)

@@ -10,7 +10,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from localnet.network import BOOKS, LocalNetwork, Trouble, free_ports, tail, tallystick, trusting
+from localnet.network import (
+    BOOKS,
+    LocalNetwork,
+    ScriptError,
+    free_ports,
+    tail,
+    tallystick,
+    trusting,
+)
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
@@ -137,7 +145,9 @@ class LocalHub:
                 text=True,
             )
         if self.process.stdout is None or not self.process.stdout.readline():
-            raise Trouble(f"the ISO 20022 gateway did not start:\n{tail(self.folder / 'hub.log')}")
+            raise ScriptError(
+                f"the ISO 20022 gateway did not start:\n{tail(self.folder / 'hub.log')}"
+            )
 
     def kill(self, books: bool = False) -> None:
         """Kill the gateway with SIGKILL to simulate a power failure. With `books`, also kill its

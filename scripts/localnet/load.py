@@ -63,15 +63,15 @@ class Load:
             for payer in self._payers:
                 payer.result()
             if error is None:
-                self.look_after()
+                self.confirm_settled()
         finally:
             self._end()
 
-    def look_after(self) -> int:
+    def confirm_settled(self) -> int:
         """Check that every payment accepted since the last call has settled, and return their
         number.
 
-        The load keeps running meanwhile. Raises `Trouble` if a payment was lost.
+        The load keeps running meanwhile. Raises `ScriptError` if a payment was lost.
         """
         found = self._call(self.town.settle_up())
         self.settled += found

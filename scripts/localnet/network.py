@@ -32,12 +32,12 @@ BUSY_S = 120.0
 """How long a process may take to respond or catch up on a busy machine."""
 
 
-class Trouble(Exception):
+class ScriptError(Exception):
     """An operational failure in a script. The message says what went wrong and where to look."""
 
 
 @dataclass(slots=True)
-class Running:
+class ChildProcess:
     """A child process and its log file."""
 
     name: str
@@ -56,7 +56,7 @@ class LocalNetwork:
     folder: Path
     keep: bool = False
     """Whether the child processes keep running after this process exits."""
-    running: dict[str, Running] = field(default_factory=dict)
+    running: dict[str, ChildProcess] = field(default_factory=dict)
 
     @classmethod
     def init(
@@ -92,7 +92,7 @@ class LocalNetwork:
             tallystick(*command), capture_output=True, text=True, check=False, cwd=folder.parent
         )
         if run.returncode != 0:
-            raise Trouble(
+            raise ScriptError(
                 f"network init failed ({run.returncode}): {run.stderr.strip() or run.stdout.strip()}"
             )
         return cls(folder, keep)
@@ -122,12 +122,12 @@ class LocalNetwork:
         for entry in [*document["endpoints"], *document["observers"], *document.get("books", ())]:
             if entry["name"] == name:
                 return dict(entry)
-        raise Trouble(f"{self.folder}/network.json has no node named {name}")
+        raise ScriptError(f"{self.folder}/network.json has no node named {name}")
 
     def token(self, principal: str) -> str:
         return (self.folder / "tokens" / f"{principal}.jwt").read_text().strip()
 
-    def leave_plain(self) -> None:
+    def disable_encryption(self) -> None:
         """Disable encryption at rest, so that its cost can be measured. Call this before the first
         start.
         """
@@ -147,13 +147,13 @@ class LocalNetwork:
             said = '[storage]\narchive = "archive"\nkeep_days = 0\n'
             config.write_text(config.read_text().replace("[storage]\n", said))
 
-    def start(self, name: str, *options: str) -> Running:
+    def start(self, name: str, *options: str) -> ChildProcess:
         """Start a node or the books service. Its output goes to node.log in its directory."""
         config = self.folder_of(name) / ("books.toml" if name == BOOKS else "node.toml")
         command = [*self.command(name), "run", "--config", str(config), *options]
         return self._begin(name, command, self.folder_of(name) / "node.log")
 
-    def _begin(self, name: str, command: list[str], log: Path) -> Running:
+    def _begin(self, name: str, command: list[str], log: Path) -> ChildProcess:
         with log.open("ab") as output:
             process = subprocess.Popen(
                 command,
@@ -162,7 +162,7 @@ class LocalNetwork:
                 stdin=subprocess.DEVNULL,
                 start_new_session=self.keep,
             )
-        self.running[name] = Running(name, process, log)
+        self.running[name] = ChildProcess(name, process, log)
         self.write_pids()
         return self.running[name]
 
@@ -190,7 +190,7 @@ class LocalNetwork:
                 command, cwd=self.folder, capture_output=True, text=True, check=False
             )
             if done.returncode != 0:
-                raise Trouble(
+                raise ScriptError(
                     f"could not raise the protocol level to {each}: {done.stderr or done.stdout}"
                 )
         self.wait_level(level)
@@ -266,12 +266,12 @@ class LocalNetwork:
             connection.close()
 
     def status(self, name: str, timeout_s: float = 3.0) -> dict[str, Any]:
-        """Return a node's `/v1/status`. Raise `Trouble` with the response body if the request
+        """Return a node's `/v1/status`. Raise `ScriptError` with the response body if the request
         fails.
         """
         code, body = self.get(name, "/v1/status", timeout_s)
         if code != 200:
-            raise Trouble(
+            raise ScriptError(
                 f"{name} returned HTTP {code} for /v1/status: {body[:300].decode(errors='replace')}"
             )
         return dict(json.loads(body))
@@ -283,7 +283,7 @@ class LocalNetwork:
         return {key: float(value) for key, _, value in (line.rpartition(" ") for line in lines)}
 
     def wait_ready(self, name: str, timeout_s: float = 120.0) -> None:
-        """Wait until `/readyz` succeeds. Raise `Trouble` with the tail of the log if the process
+        """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the process
         exits or times out.
         """
         until = time.monotonic() + timeout_s
@@ -291,7 +291,7 @@ class LocalNetwork:
         while time.monotonic() < until:
             running = self.running[name]
             if running.process.poll() is not None:
-                raise Trouble(
+                raise ScriptError(
                     f"{name} exited with status {running.process.returncode}:\n{tail(running.log)}"
                 )
             try:
@@ -302,7 +302,7 @@ class LocalNetwork:
             except OSError as error:
                 answer = str(error)
             time.sleep(0.05)
-        raise Trouble(
+        raise ScriptError(
             f"{name} is not ready after {timeout_s:.0f} s ({answer}):\n{tail(self.running[name].log)}"
         )
 
@@ -353,17 +353,19 @@ class LocalNetwork:
             if len(seen) == len(names) and len(set(roots.values())) == 1:
                 return roots
             time.sleep(0.1)
-        raise Trouble(f"the nodes did not reach the same state within {timeout_s:.0f} s: {roots}")
+        raise ScriptError(
+            f"the nodes did not reach the same state within {timeout_s:.0f} s: {roots}"
+        )
 
 
 def wait_until(true: Callable[[], object], otherwise: str, seconds: float = START_S) -> None:
-    """Poll until `true()` returns a true value. After `seconds`, raise `Trouble` with the message
+    """Poll until `true()` returns a true value. After `seconds`, raise `ScriptError` with the message
     `otherwise`.
     """
     end = time.monotonic() + seconds
     while not true():
         if time.monotonic() > end:
-            raise Trouble(f"timed out after {seconds:.0f} seconds: {otherwise}")
+            raise ScriptError(f"timed out after {seconds:.0f} seconds: {otherwise}")
         time.sleep(0.05)
 
 
@@ -393,7 +395,7 @@ def free_ports(count: int, first: int = 0) -> int:
     for base in range(first, 30_000, 100):
         if all(is_free(base + offset) for offset in range(count)):
             return base
-    raise Trouble(f"not enough consecutive free ports between {first} and 30000")
+    raise ScriptError(f"not enough consecutive free ports between {first} and 30000")
 
 
 def is_free(port: int) -> bool:

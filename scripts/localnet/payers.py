@@ -10,8 +10,15 @@ import secrets
 import time
 from dataclasses import dataclass, field
 
-from localnet.bulk_client import NodeClient, Press, keystore_signer, limits, outcomes, settle
-from localnet.network import LocalNetwork, Trouble
+from localnet.bulk_client import (
+    NodeClient,
+    TransactionFactory,
+    keystore_signer,
+    limits,
+    outcomes,
+    settle,
+)
+from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.keys.signers import LocalSigner
@@ -34,7 +41,7 @@ class Town:
     """The pause between one bank's batches."""
 
     def __post_init__(self) -> None:
-        self.press = Press.of(self.network)
+        self.press = TransactionFactory.of(self.network)
         self.banks = self.network.members
         self.signers = {bank: LocalSigner.generate() for bank in self.banks}
         self.accounts: dict[str, list[AccountId]] = {}
@@ -121,7 +128,9 @@ class Town:
         reasons = await looked_at.final_reasons()
         lost = [body.hex() for body in looked_at.accepted if reasons.get(body) != 0]
         if lost:
-            raise Trouble(f"{len(lost)} accepted payments did not settle: {', '.join(lost[:5])}")
+            raise ScriptError(
+                f"{len(lost)} accepted payments did not settle: {', '.join(lost[:5])}"
+            )
         return len(looked_at.accepted)
 
     async def nothing_accepted_was_lost(self) -> None:

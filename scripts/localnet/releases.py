@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from localnet.network import OBSERVER, LocalNetwork, Trouble, free_ports
+from localnet.network import OBSERVER, LocalNetwork, ScriptError, free_ports
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EARLIER = "f95818e"
@@ -30,7 +30,7 @@ AUDITOR_ID = 1001
 STOP_SECONDS_MAX = 60.0
 
 
-def why_not_at_hand() -> str | None:
+def why_release_unavailable() -> str | None:
     """Return the reason why git cannot provide the previous release, or None if it can."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         return "the previous release is unavailable because this is not a git checkout"
@@ -47,10 +47,10 @@ def earlier_release(folder: Path) -> str:
     """Unpack the previous release into `folder`, and return the path of a Python interpreter that
     imports it.
 
-    Raises `Trouble` if git does not have that commit.
+    Raises `ScriptError` if git does not have that commit.
     """
-    if why := why_not_at_hand():
-        raise Trouble(why)
+    if why := why_release_unavailable():
+        raise ScriptError(why)
     packed = folder / "earlier.tar"
     subprocess.run(["git", "archive", "--output", str(packed), EARLIER], cwd=ROOT, check=True)
     source = folder / "earlier"
@@ -71,7 +71,7 @@ def earlier_release(folder: Path) -> str:
     where = "import tallystick.node; print(tallystick.node.__file__)"
     told = subprocess.run([python, "-P", "-c", where], capture_output=True, text=True, check=True)
     if not Path(told.stdout.strip()).is_relative_to(source):
-        raise Trouble(f"{python} imports {told.stdout.strip()} instead of the previous release")
+        raise ScriptError(f"{python} imports {told.stdout.strip()} instead of the previous release")
     return str(python)
 
 
@@ -133,7 +133,7 @@ class MixedNetwork(LocalNetwork):
             path = self.folder_of(member) / "node.toml"
             entry = re.search(r"\[\[peers\]\]\nid = 1000\n.*", path.read_text(), re.DOTALL)
             if entry is None:
-                raise Trouble(f"{path} does not list the observer")
+                raise ScriptError(f"{path} does not list the observer")
             more = entry[0].replace(OBSERVER, AUDITOR).replace("id = 1000", f"id = {AUDITOR_ID}")
             key = f'tls_key_hash = "{stranger["tls_key_hash"]}"'
             more = re.sub(r'tls_key_hash = ".*"', key, more)
@@ -151,7 +151,7 @@ class MixedNetwork(LocalNetwork):
         """
         began = time.monotonic()
         if (status := self.signal(name, signal.SIGTERM, STOP_SECONDS_MAX)) != 0:
-            raise Trouble(f"{name} exited with status {status} after SIGTERM")
+            raise ScriptError(f"{name} exited with status {status} after SIGTERM")
         self.python_of[name] = python
         self.start(name)
         self.wait_ready(name, ready_s)
@@ -172,13 +172,13 @@ def command_of(python: str) -> list[str]:
 
 
 def run(python: str, *words: str, cwd: Path | None = None, exits: tuple[int, ...] = (0,)) -> str:
-    """Run `tallystick` with the given interpreter and return its output. Raise `Trouble` if the
+    """Run `tallystick` with the given interpreter and return its output. Raise `ScriptError` if the
     exit status is not in `exits`.
     """
     command = [*command_of(python), *words]
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
     if done.returncode not in exits:
-        raise Trouble(
+        raise ScriptError(
             f"{' '.join(command)} exited with status {done.returncode}\n{done.stdout}{done.stderr}"
         )
     return done.stdout

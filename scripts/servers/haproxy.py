@@ -12,9 +12,9 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import Trouble, tallystick, wait_until
-from servers.server_folder import Kept, install
-from tallystick.cli.edge.haproxy_socket import Control
+from localnet.network import ScriptError, tallystick, wait_until
+from servers.server_folder import ServerDirectory, install
+from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 
 PORT = 7443
 """The default port for the nodes. The books service uses the next port."""
@@ -25,7 +25,7 @@ USER = "haproxy"
 class Balancer:
     """A running HAProxy."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     @property
@@ -34,9 +34,9 @@ class Balancer:
         return self.kept.folder / "network.json"
 
     @property
-    def control(self) -> Control:
+    def control(self) -> HaproxyAdmin:
         """The control socket, used to inspect and drain back ends."""
-        return Control(self.kept.folder / "control")
+        return HaproxyAdmin(self.kept.folder / "control")
 
     def process(self) -> str:
         """Return the id of the HAProxy process that currently responds, or an empty string if none
@@ -49,18 +49,18 @@ class Balancer:
         return next((line.partition(": ")[2] for line in lines if line.startswith("Pid:")), "")
 
 
-def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start or reload HAProxy with the network's current configuration, and return usage
     instructions.
 
     `port` is the port for the nodes; 0 reuses the previous one.
     """
     if network is None:
-        raise Trouble("haproxy requires a network; specify one with --network DIR")
+        raise ScriptError("haproxy requires a network; specify one with --network DIR")
     if shutil.which("haproxy") is None:
         install("haproxy")
     kept.make()
-    balancer = Balancer(kept, kept.settle_port(port, PORT, 3))
+    balancer = Balancer(kept, kept.choose_port(port, PORT, 3))
     _configure(balancer, network)
     before = balancer.process()
     running = dict(kept.processes())
@@ -104,4 +104,4 @@ def _configure(balancer: Balancer, network: Path) -> None:
 def _run(*command: str) -> None:
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     if run.returncode:
-        raise Trouble(f"{command[0]}: {(run.stderr or run.stdout).strip()[-800:]}")
+        raise ScriptError(f"{command[0]}: {(run.stderr or run.stdout).strip()[-800:]}")

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from localnet.network import Trouble, wait_until
+from localnet.network import ScriptError, wait_until
 from servers.maven import packages
-from servers.server_folder import Kept, as_user, kept_folder, make_user
+from servers.server_folder import ServerDirectory, as_user, make_user, servers_root
 from tallystick.network.transport.tls import make_identity
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ log.segment.bytes=67108864
 class Broker:
     """A running Kafka broker. Authenticated clients connect to `port` + 2."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     @property
@@ -146,7 +146,7 @@ class Broker:
         return found
 
 
-def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start Kafka and return the settings to add to relay.toml. A `port` of 0 reuses the previous
     port.
     """
@@ -160,12 +160,12 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     ]
 
 
-def start_broker(kept: Kept, port: int = 0) -> Broker:
+def start_broker(kept: ServerDirectory, port: int = 0) -> Broker:
     """Start Kafka if it is not running, and wait until it accepts requests."""
     programs = _programs()
     make_user(USER)
     folder = kept.make(USER)
-    port = kept.settle_port(port, PORT, 3)
+    port = kept.choose_port(port, PORT, 3)
     broker = Broker(kept, port)
     settings = folder / "server.properties"
     if not kept.running():
@@ -184,7 +184,7 @@ def _programs() -> str:
     """Return the class path for Kafka and its logging back end. All server directories share one
     copy.
     """
-    folder = kept_folder(None) / "packages"
+    folder = servers_root(None) / "packages"
     found = (
         packages(folder, "org.apache.kafka", "kafka_2.13", VERSION),
         packages(folder, "org.slf4j", "slf4j-simple", LOG_VERSION),
@@ -200,7 +200,7 @@ def _java(programs: str) -> list[str]:
     ]  # fmt: skip
 
 
-def _found(kept: Kept, programs: str, settings: Path) -> None:
+def _found(kept: ServerDirectory, programs: str, settings: Path) -> None:
     """Create the certificate, the password and an empty data directory, removing anything left by
     an interrupted attempt.
     """
@@ -231,14 +231,14 @@ def _found(kept: Kept, programs: str, settings: Path) -> None:
         **as_user(USER),
     )  # fmt: skip
     if run.returncode:
-        raise Trouble(f"Kafka could not format its data directory: {run.stderr.strip()[-500:]}")
+        raise ScriptError(f"Kafka could not format its data directory: {run.stderr.strip()[-500:]}")
 
 
 def _answers(broker: Broker) -> bool:
-    """Return whether Kafka accepts connections. Raise `Trouble` if it has exited."""
+    """Return whether Kafka accepts connections. Raise `ScriptError` if it has exited."""
     if not broker.kept.running():
         log = (broker.kept.folder / "kafka.log").read_text(errors="replace")
-        raise Trouble(f"Kafka exited unexpectedly: {log.strip()[-500:]}")
+        raise ScriptError(f"Kafka exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:
         probe.settimeout(1.0)
         return probe.connect_ex(("127.0.0.1", broker.port)) == 0

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from localnet.network import Trouble, wait_until
+from localnet.network import ScriptError, wait_until
 from servers.certificates import Authority
 from servers.maven import packages
-from servers.server_folder import Kept, as_user, kept_folder, make_user
+from servers.server_folder import ServerDirectory, as_user, make_user, servers_root
 
 PORT: Final = 8543
 VERSION: Final = "26.7.3"
@@ -43,7 +43,7 @@ _SETUP: Final = "setup"
 class Server:
     """A running Keycloak."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     @property
@@ -66,7 +66,7 @@ class Server:
         }
         token = self.call("POST", "/realms/master/protocol/openid-connect/token", form=form)
         if token is None:
-            raise Trouble("Keycloak has no master realm")
+            raise ScriptError("Keycloak has no master realm")
         return self.call(method, f"/admin{path}", document, token=token["access_token"])
 
     def call(
@@ -96,23 +96,23 @@ class Server:
                 answer = connection.getresponse()
                 said = answer.read()
             except OSError as error:
-                raise Trouble(f"Keycloak did not respond to {method} {path}: {error}") from None
+                raise ScriptError(f"Keycloak did not respond to {method} {path}: {error}") from None
         if answer.status == 404:
             return None
         if answer.status >= 300:
             words = said.decode(errors="replace")[:500]
-            raise Trouble(f"Keycloak refused {method} {path}: {answer.status} {words}")
+            raise ScriptError(f"Keycloak refused {method} {path}: {answer.status} {words}")
         return json.loads(said) if said else {}
 
 
-def start_server(kept: Kept, port: int = 0) -> Server:
+def start_server(kept: ServerDirectory, port: int = 0) -> Server:
     """Start Keycloak if it is not running, and wait until it responds. A `port` of 0 reuses the
     previous port.
     """
     make_user(USER)
     programs = _programs()
     folder = kept.make(USER)
-    server = Server(kept, kept.settle_port(port, PORT))
+    server = Server(kept, kept.choose_port(port, PORT))
     if not kept.running():
         _prepare(server, programs)
         secret = (folder / "setup.secret").read_text()
@@ -178,7 +178,7 @@ def _programs() -> Path:
     """Return the Keycloak installation, built for an embedded database. All server directories
     share one copy.
     """
-    folder = kept_folder(None) / "packages"
+    folder = servers_root(None) / "packages"
     found = folder / f"keycloak-{VERSION}"
     if found.is_dir():
         return found
@@ -199,7 +199,9 @@ def _programs() -> Path:
         **as_user(USER),
     )
     if run.returncode:
-        raise Trouble(f"Keycloak could not be built: {(run.stdout + run.stderr).strip()[-500:]}")
+        raise ScriptError(
+            f"Keycloak could not be built: {(run.stdout + run.stderr).strip()[-500:]}"
+        )
     home.rename(found)
     shutil.rmtree(partly)
     return found
@@ -211,10 +213,10 @@ def _own(path: Path) -> None:
 
 
 def _answers(server: Server) -> bool:
-    """Return whether Keycloak accepts requests. Raise `Trouble` if it has exited."""
+    """Return whether Keycloak accepts requests. Raise `ScriptError` if it has exited."""
     if not server.kept.running():
         log = (server.kept.folder / "keycloak.log").read_text(errors="replace")
-        raise Trouble(f"Keycloak exited unexpectedly: {log.strip()[-500:]}")
+        raise ScriptError(f"Keycloak exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:
         probe.settimeout(1.0)
         if probe.connect_ex(("127.0.0.1", server.port)) != 0:

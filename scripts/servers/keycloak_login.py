@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlencode, urljoin
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 from servers.keycloak_realms import SignOn
 
 STEP_S: Final = 30
@@ -43,7 +43,7 @@ def sign_in(pages: str, person: SignOn, believed: Sequence[Path] = ()) -> str:
     """Sign a user in to the web pages at the URL `pages`, and return the user name that the first
     page shows.
 
-    `believed` lists the certificates to trust for that server. On failure, raises `Trouble` with
+    `believed` lists the certificates to trust for that server. On failure, raises `ScriptError` with
     the text of the last page.
     """
     browser = _Browser((person.authority, *believed))
@@ -63,7 +63,7 @@ def sign_in(pages: str, person: SignOn, believed: Sequence[Path] = ()) -> str:
     name = re.search(r'<form class="who".*?<b title="([^"]*)"', page.html, re.DOTALL)
     if name is None:
         words = " ".join(unescape(re.sub(r"<[^>]+>", " ", page.html)).split())
-        raise Trouble(f"could not sign in {person.person} of {person.bank}: {words[-500:]}")
+        raise ScriptError(f"could not sign in {person.person} of {person.bank}: {words[-500:]}")
     return unescape(name[1])
 
 
@@ -92,7 +92,7 @@ class _Browser:
         except urllib.error.HTTPError as error:  # the error page explains the failure
             return _Page(error.url or address, error.read().decode(errors="replace"))
         except OSError as error:
-            raise Trouble(f"{address}: {error}") from None
+            raise ScriptError(f"{address}: {error}") from None
 
     def send(self, page: _Page, **fields: str) -> _Page:
         """Submit the page's form with `fields`. Return the page unchanged if it has no such

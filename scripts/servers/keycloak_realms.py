@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 from servers import certificates, nginx
 from servers.keycloak import Server, start_server
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.genesis import ParticipantEntry, chain_of, genesis_hash
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -63,7 +63,7 @@ class SignOn:
         return self.app.parent
 
 
-def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start Keycloak with a realm for each bank of `network`. Return the settings to add to
     node.toml and books.toml.
     """
@@ -118,15 +118,15 @@ def add_network(
     folder.mkdir(mode=0o700, exist_ok=True)
     authority = server.authority.certificate.read_bytes()
     (folder / "authority.crt").write_bytes(authority)
-    port = Kept(server.kept.folder.parent / "nginx").port() or nginx.PORT
+    port = ServerDirectory(server.kept.folder.parent / "nginx").port() or nginx.PORT
     before = (f"https://{host}:{port}" for host in ("localhost", "127.0.0.1"))
     known = {*(each.url.rstrip("/") for each in file.books), *before, *pages}
     wanted = [each for each in file.genesis.participants if not banks or each.name in banks]
     if not wanted:
-        raise Trouble(f"{network} has none of the banks {', '.join(banks)}")
+        raise ScriptError(f"{network} has none of the banks {', '.join(banks)}")
     for bank in wanted:
         _add_bank(server, folder / _plain(bank.name), bank, chain)
-        _lead_back(server, realm_of(bank.name, chain), known)
+        _allow_redirects(server, realm_of(bank.name, chain), known)
     # Include the banks of earlier calls, because running servers reload this file.
     there = [
         each
@@ -151,7 +151,7 @@ def _plain(name: str) -> str:
     return re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "bank"
 
 
-def _lead_back(server: Server, realm: str, pages: set[str]) -> None:
+def _allow_redirects(server: Server, realm: str, pages: set[str]) -> None:
     """Add the URLs in `pages` to the realm's allowed redirect URIs."""
     (client,) = server.ask("GET", f"/realms/{quote(realm)}/clients?clientId=books")
     known = set(client["redirectUris"])

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 from servers.server_folder import install
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
@@ -36,7 +36,7 @@ def packages(folder: Path, group: str, artifact: str, version: str, archive: boo
     """Download an artifact and its dependencies to a subdirectory of `folder`, and return that
     directory.
 
-    With `archive`, download only the artifact's zip file. Raises `Trouble` on failure.
+    With `archive`, download only the artifact's zip file. Raises `ScriptError` on failure.
     """
     found = folder / f"{artifact}-{version}"
     if found.is_dir():
@@ -61,7 +61,9 @@ def packages(folder: Path, group: str, artifact: str, version: str, archive: boo
         check=False,
     )  # fmt: skip
     if run.returncode:
-        raise Trouble(f"Maven could not fetch {artifact} {version}: {run.stdout.strip()[-500:]}")
+        raise ScriptError(
+            f"Maven could not fetch {artifact} {version}: {run.stdout.strip()[-500:]}"
+        )
     project.unlink()
     _check(partly)
     partly.chmod(0o755)
@@ -70,7 +72,7 @@ def packages(folder: Path, group: str, artifact: str, version: str, archive: boo
 
 
 def _check(folder: Path) -> None:
-    """Raise `Trouble` if a file's hash does not match the lock file."""
+    """Raise `ScriptError` if a file's hash does not match the lock file."""
     named: dict[str, str] = {}
     for line in LOCK.read_text().splitlines():
         digest, name = line.split()
@@ -79,4 +81,4 @@ def _check(folder: Path) -> None:
         with path.open("rb") as file:
             found = hashlib.file_digest(file, "sha256").hexdigest()
         if named.get(path.name) != found:
-            raise Trouble(f"{path.name} has SHA-256 {found}, which does not match {LOCK.name}")
+            raise ScriptError(f"{path.name} has SHA-256 {found}, which does not match {LOCK.name}")

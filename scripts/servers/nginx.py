@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import Trouble, is_free, tallystick, wait_until
-from servers.server_folder import Kept, as_user, install
+from localnet.network import ScriptError, is_free, tallystick, wait_until
+from servers.server_folder import ServerDirectory, as_user, install
 from tallystick.network.transport.tls import make_identity
 
 PORT = 7450
@@ -38,7 +38,7 @@ http {{
 class Pages:
     """A running nginx that serves the books service's web pages."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     @property
@@ -51,14 +51,14 @@ class Pages:
         return self.kept.folder / "access.log"
 
 
-def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start or reload nginx with the network's current configuration, and return usage
     instructions. A `port` of 0 reuses the previous port.
     """
     if network is None:
-        raise Trouble("nginx requires a network; specify one with --network DIR")
+        raise ScriptError("nginx requires a network; specify one with --network DIR")
     prepare(kept, USER)
-    pages, folder = Pages(kept, kept.settle_port(port, PORT)), kept.folder
+    pages, folder = Pages(kept, kept.choose_port(port, PORT)), kept.folder
     key = folder / "site.key"
     if not key.exists():
         make_identity("books", key, pages.certificate)
@@ -76,7 +76,7 @@ def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
         check=False,
     )
     if run.returncode:
-        raise Trouble(run.stderr.strip())
+        raise ScriptError(run.stderr.strip())
     serve(kept, [folder / "books.conf"], pages.port, USER)
     return [
         (
@@ -90,14 +90,14 @@ def start(kept: Kept, port: int = 0, network: Path | None = None) -> list[str]:
     ]
 
 
-def prepare(kept: Kept, user: str = "") -> None:
+def prepare(kept: ServerDirectory, user: str = "") -> None:
     """Install nginx if necessary, and create its directory, owned by `user`."""
     if shutil.which("nginx") is None:
         install("nginx-light")
     kept.make(user)
 
 
-def serve(kept: Kept, files: Sequence[Path], port: int, user: str = "") -> None:
+def serve(kept: ServerDirectory, files: Sequence[Path], port: int, user: str = "") -> None:
     """Start or reload nginx with `files` included in its `http` block, and wait until it listens on
     `port`.
     """
@@ -119,12 +119,12 @@ def serve(kept: Kept, files: Sequence[Path], port: int, user: str = "") -> None:
         [*command, "-t"], capture_output=True, text=True, check=False, **as_user(user)
     )
     if tried.returncode:
-        raise Trouble(f"nginx rejected its configuration: {tried.stderr.strip()[-800:]}")
+        raise ScriptError(f"nginx rejected its configuration: {tried.stderr.strip()[-800:]}")
     running = dict(kept.processes())
     if "nginx" in running:
         os.kill(running["nginx"], signal.SIGHUP)
     elif not is_free(port):
-        raise Trouble(f"port {port} is in use; choose another with --port")
+        raise ScriptError(f"port {port} is in use; choose another with --port")
     else:
         kept.start("nginx", command, user)
     wait_until(lambda: _listens(port), f"nginx is not responding; see {folder}/error.log")

@@ -20,11 +20,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from localnet.network import Trouble, wait_until
+from localnet.network import ScriptError, wait_until
 from servers import postgres
-from servers.patroni_settings import SPACE, Place, Secrets, settings_of
+from servers.patroni_settings import SPACE, MachineLayout, Secrets, settings_of
 from servers.postgres import USER, Cluster
-from servers.server_folder import Kept, install
+from servers.server_folder import ServerDirectory, install
 
 MACHINES: Final = ("machine1", "machine2", "machine3")
 PORT: Final = 7720
@@ -45,10 +45,10 @@ PACKAGES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Trio:
+class PatroniCluster:
     """A cluster of three PostgreSQL servers under Patroni."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
     """The port of the first server."""
 
@@ -88,7 +88,7 @@ class Trio:
         return sorted(self.roles().values()) == ["confirms", "primary", "replica"]
 
 
-def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start all three servers. Return the settings for books.toml and connection instructions for
     analysts.
 
@@ -97,18 +97,20 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     if missing := [name for name, file in PACKAGES.items() if not Path(file).exists()]:
         install(*missing)
     if (kept.folder / "primary").exists():
-        raise Trouble(
+        raise ScriptError(
             f"{kept.folder} contains a PostgreSQL setup without failover; use --anew to "
             "replace it, which deletes its data"
         )
     folder = kept.make(USER)
-    port = kept.settle_port(port, PORT, PORTS, lasting=True)
-    trio = Trio(kept, port)
+    port = kept.choose_port(port, PORT, PORTS, lasting=True)
+    trio = PatroniCluster(kept, port)
     secret = _secrets(folder / "secrets.json")
     _start_store(trio, secret)
     for at, name in enumerate(MACHINES):
         if name not in dict(kept.processes()):
-            place = Place(name, folder, postgres.programs(), port + at, port + 3 + at, port + 6)
+            place = MachineLayout(
+                name, folder, postgres.programs(), port + at, port + 3 + at, port + 6
+            )
             file = _write(folder / f"{name}.json", json.dumps(settings_of(place, secret), indent=1))
             kept.start(name, [PACKAGES["patroni"], str(file)], USER)
     wait_until(
@@ -142,7 +144,7 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     ]
 
 
-def _start_store(trio: Trio, secret: Secrets) -> None:
+def _start_store(trio: PatroniCluster, secret: Secrets) -> None:
     """Start etcd and require a password for all reads and writes."""
     kept, own = trio.kept, f"http://127.0.0.1:{trio.port + 6}"
     others = f"http://127.0.0.1:{trio.port + 7}"
@@ -181,7 +183,7 @@ def _start_store(trio: Trio, secret: Secrets) -> None:
 
 
 def _control(address: str, *words: str, said: str = "") -> str:
-    """Run `etcdctl` against `address` and return its output. Raise `Trouble` if it fails."""
+    """Run `etcdctl` against `address` and return its output. Raise `ScriptError` if it fails."""
     run = subprocess.run(
         [PACKAGES["etcd-client"], "--endpoints", address, *words],
         input=said,
@@ -191,7 +193,7 @@ def _control(address: str, *words: str, said: str = "") -> str:
         env={**os.environ, "ETCDCTL_API": "3"},
     )
     if run.returncode:
-        raise Trouble(f"etcdctl {' '.join(words[:2])} failed: {run.stderr.strip()[-500:]}")
+        raise ScriptError(f"etcdctl {' '.join(words[:2])} failed: {run.stderr.strip()[-500:]}")
     return run.stdout
 
 
@@ -213,25 +215,27 @@ def _write(file: Path, content: str) -> Path:
     return file
 
 
-def crash(which: str, kept: Kept, _port: int = 0, _network: Path | None = None) -> list[str]:
+def crash(
+    which: str, kept: ServerDirectory, _port: int = 0, _network: Path | None = None
+) -> list[str]:
     """Kill every process of one machine (`primary`, `replica` or `etcd`), and return the lines to
     print.
     """
-    trio = Trio(kept, kept.settle_port(0, PORT, PORTS, lasting=True))
+    trio = PatroniCluster(kept, kept.choose_port(0, PORT, PORTS, lasting=True))
     roles = trio.roles()
     wanted = [name for name, role in roles.items() if (role == "primary") == (which == "primary")]
     name = STORE if which == STORE else next(iter(wanted), "")
     running = dict(kept.processes())
     if name not in running:
-        raise Trouble(f"no {which} is running; start it with ./scripts/services postgres --ha")
+        raise ScriptError(f"no {which} is running; start it with ./scripts/services postgres --ha")
     # Kill Patroni first, or it would restart PostgreSQL.
-    for pid in (running[name], *_family(kept.folder / name)):
+    for pid in (running[name], *_postgres_pids(kept.folder / name)):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     return [f"Killed {name} ({which}). To restart it: ./scripts/services postgres --ha"]
 
 
-def stop(kept: Kept) -> bool:
+def stop(kept: ServerDirectory) -> bool:
     """Stop all three machines in parallel, etcd, and any PostgreSQL whose Patroni was killed.
     Return False if nothing was running.
     """
@@ -239,23 +243,23 @@ def stop(kept: Kept) -> bool:
     patronis = [pid for name, pid in running.items() if name in MACHINES]
     for pid in patronis:
         os.kill(pid, signal.SIGTERM)
-    with suppress(Trouble):  # without etcd, Patroni takes minutes to stop
+    with suppress(ScriptError):  # without etcd, Patroni takes minutes to stop
         patience_s = STOP_S if STORE in running else 0
         wait_until(lambda: all(_ended(kept, each) for each in MACHINES), "", patience_s)
     for name in (left := [name for name in MACHINES if not _ended(kept, name)]):
         if own := dict(kept.processes()).get(name):
             os.kill(own, signal.SIGKILL)
-        for pid in _family(kept.folder / name)[:1]:
+        for pid in _postgres_pids(kept.folder / name)[:1]:
             os.kill(pid, signal.SIGINT)
         wait_until(partial(_ended, kept, name), f"{name} did not exit")
     return kept.stop() or bool(patronis or left)
 
 
-def _ended(kept: Kept, name: str) -> bool:
-    return name not in dict(kept.processes()) and not _family(kept.folder / name)
+def _ended(kept: ServerDirectory, name: str) -> bool:
+    return name not in dict(kept.processes()) and not _postgres_pids(kept.folder / name)
 
 
-def _family(data: Path) -> list[int]:
+def _postgres_pids(data: Path) -> list[int]:
     """Return the process ids of the PostgreSQL server that uses `data`, postmaster first, or an
     empty list if it is not running.
     """

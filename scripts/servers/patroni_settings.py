@@ -68,7 +68,7 @@ class Secrets:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class MachineLayout:
     """The directories and ports of one machine's servers."""
 
     name: str
@@ -83,7 +83,7 @@ class Place:
     store_port: int
 
 
-def settings_of(place: Place, secrets: Secrets) -> dict[str, Any]:
+def settings_of(place: MachineLayout, secrets: Secrets) -> dict[str, Any]:
     """Return the contents of one machine's Patroni configuration file."""
     own, interface = f"127.0.0.1:{place.port}", f"127.0.0.1:{place.interface_port}"
     return {

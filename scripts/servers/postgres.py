@@ -11,8 +11,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import Trouble, wait_until
-from servers.server_folder import Kept, as_user, install
+from localnet.network import ScriptError, wait_until
+from servers.server_folder import ServerDirectory, as_user, install
 
 PORT = 7695
 """The default port of the primary. The replica uses the next port."""
@@ -37,7 +37,7 @@ host  all         all      127.0.0.1/32 scram-sha-256
 class Cluster:
     """One PostgreSQL server, identified by its data subdirectory and port."""
 
-    kept: Kept
+    kept: ServerDirectory
     name: str
     port: int
 
@@ -46,7 +46,7 @@ class Cluster:
         return self.kept.folder / self.name
 
     def run(self, program: str, *words: str, said: str = "") -> str:
-        """Run a PostgreSQL program as the server's user and return its output. Raise `Trouble` if
+        """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError` if
         it fails.
         """
         run = subprocess.run(
@@ -59,7 +59,7 @@ class Cluster:
             **as_user(USER),
         )
         if run.returncode:
-            raise Trouble(f"{program} failed: {run.stderr.strip()[-500:]}")
+            raise ScriptError(f"{program} failed: {run.stderr.strip()[-500:]}")
         return str(run.stdout).strip()
 
     def sql(self, statements: str, database: str = "postgres") -> str:
@@ -87,11 +87,11 @@ class Cluster:
     def _answers(self) -> bool:
         try:
             return self.sql("select 1") == "1"
-        except Trouble:
+        except ScriptError:
             return False
 
 
-def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start the primary and the replica. Return the settings for books.toml and connection
     instructions for analysts.
 
@@ -100,12 +100,12 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     if _installed() is None:
         install("postgresql")
     if (kept.folder / "machine1").exists():
-        raise Trouble(
+        raise ScriptError(
             f"{kept.folder} contains a three-server setup with failover; add --ha to start it, "
             "or --anew to replace it and delete its data"
         )
     folder = kept.make(USER)
-    port = kept.settle_port(port, PORT, 2, lasting=True)
+    port = kept.choose_port(port, PORT, 2, lasting=True)
     primary, replica = Cluster(kept, "primary", port), Cluster(kept, "replica", port + 1)
     passwords = folder / "pgpass"
     if not passwords.exists():
@@ -167,10 +167,10 @@ def _installed() -> Path | None:
 
 
 def programs() -> Path:
-    """Return the directory of the PostgreSQL binaries. Raise `Trouble` if PostgreSQL is not
+    """Return the directory of the PostgreSQL binaries. Raise `ScriptError` if PostgreSQL is not
     installed.
     """
     folder = _installed()
     if folder is None:
-        raise Trouble("PostgreSQL is not installed")
+        raise ScriptError("PostgreSQL is not installed")
     return folder

@@ -1,7 +1,7 @@
 """Runs Prometheus and Alertmanager for a network. Prometheus scrapes the nodes and the books
 service, and Alertmanager groups the alerts and sends notifications.
 
-Both use the files from `tallystick network alarms`, with all durations divided by `HASTE` so that
+Both use the files from `tallystick network alarms`, with all durations divided by `SPEEDUP` so that
 alerts fire within seconds. Both listen only on loopback, with clustering disabled.
 """
 
@@ -15,14 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from localnet.network import Trouble, wait_until
-from servers.server_folder import Kept, install
-from tallystick.cli.alerts.config_folder import Wishes, token_beside, write_alarms
+from localnet.network import ScriptError, wait_until
+from servers.server_folder import ServerDirectory, install
+from tallystick.cli.alerts.config_folder import MonitoringOptions, find_metrics_token, write_alarms
 from tallystick.network.wire.errors import OperationalError
 
 PORT: Final = 9090
 """The default port of Prometheus. Alertmanager uses the next port."""
-HASTE: Final = 15
+SPEEDUP: Final = 15
 """The factor by which durations are shortened: Prometheus scrapes every second, and alerts fire 15
 times sooner.
 """
@@ -33,10 +33,10 @@ PROGRAMS: Final = {"prometheus": "prometheus", "alertmanager": "prometheus-alert
 
 
 @dataclass(frozen=True, slots=True)
-class Pair:
+class MonitoringServers:
     """A running Prometheus and Alertmanager."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     def alarms(self) -> list[dict[str, Any]]:
@@ -47,7 +47,7 @@ class Pair:
 
     def wait_alarm(self, name: str, seconds: float = 60.0, **labels: str) -> dict[str, Any]:
         """Wait until Alertmanager has an alert with this name and these labels, and return it.
-        Raise `Trouble` on timeout.
+        Raise `ScriptError` on timeout.
         """
         wanted = {"alertname": name, **labels}
 
@@ -64,7 +64,9 @@ class Pair:
         return list(_ask(self.port, f"/api/v1/query?query={quote(expression)}")["data"]["result"])
 
 
-def start(kept: Kept, port: int = 0, network: Path | None = None, webhook: str = "") -> list[str]:
+def start(
+    kept: ServerDirectory, port: int = 0, network: Path | None = None, webhook: str = ""
+) -> list[str]:
     """Start Prometheus and Alertmanager for a network, and return usage instructions.
 
     `port` is Prometheus's port; 0 reuses the previous one. Alerts are posted to `webhook`.
@@ -78,14 +80,16 @@ def start(kept: Kept, port: int = 0, network: Path | None = None, webhook: str =
         f"To list the alerts: curl http://127.0.0.1:{pair.port + 1}/api/v2/alerts",
         f"  or: amtool alert --alertmanager.url=http://127.0.0.1:{pair.port + 1}",
         (
-            f"Alerts fire {HASTE} times sooner than with the settings from `tallystick network "
+            f"Alerts fire {SPEEDUP} times sooner than with the settings from `tallystick network "
             "alarms`, so that you can try them quickly."
         ),
         f"To stop both: ./scripts/services stop prometheus --folder {kept.folder.parent}",
     ]
 
 
-def start_pair(kept: Kept, port: int, network: Path | None, webhook: str = "") -> Pair:
+def start_pair(
+    kept: ServerDirectory, port: int, network: Path | None, webhook: str = ""
+) -> MonitoringServers:
     """Start or reload both servers for `network`, or for the previously monitored network if it is
     None.
     """
@@ -93,11 +97,11 @@ def start_pair(kept: Kept, port: int, network: Path | None, webhook: str = "") -
     if missing:
         install(*missing)
     folder = kept.make(USER)
-    pair = Pair(kept, kept.settle_port(port, PORT, 2))
+    pair = MonitoringServers(kept, kept.choose_port(port, PORT, 2))
     if network is not None:
         _write(pair, network, webhook)
     elif not (folder / "prometheus.yml").exists():
-        raise Trouble("specify the network to monitor with --network DIR")
+        raise ScriptError("specify the network to monitor with --network DIR")
     running = dict(kept.processes())
     for name, command in _commands(pair).items():
         if name in running:
@@ -109,26 +113,26 @@ def start_pair(kept: Kept, port: int, network: Path | None, webhook: str = "") -
     return pair
 
 
-def _write(pair: Pair, network: Path, webhook: str) -> None:
+def _write(pair: MonitoringServers, network: Path, webhook: str) -> None:
     """Write the configuration files for a network, owned by the servers' user."""
     folder = pair.kept.folder
     (folder / "alertmanager.yml").unlink(missing_ok=True)
-    wishes = Wishes(
-        token=token_beside(network),
+    wishes = MonitoringOptions(
+        token=find_metrics_token(network),
         webhook=webhook,
         alertmanager=f"127.0.0.1:{pair.port + 1}",
-        haste=HASTE,
+        haste=SPEEDUP,
     )
     try:
         write_alarms(network, folder, wishes)
     except (OSError, OperationalError) as error:
-        raise Trouble(str(error)) from None
+        raise ScriptError(str(error)) from None
     if os.getuid() == 0:
         for path in (folder, *folder.rglob("*")):
             shutil.chown(path, USER)
 
 
-def _commands(pair: Pair) -> dict[str, list[str]]:
+def _commands(pair: MonitoringServers) -> dict[str, list[str]]:
     folder = pair.kept.folder
     return {
         "prometheus": [
@@ -164,7 +168,7 @@ def _answers(port: int) -> Callable[[], bool]:
 def _ask(port: int, path: str) -> Any:
     status, body = _get(port, path)
     if status != 200:
-        raise Trouble(f"port {port} returned HTTP {status} for {path}: {body[:300]!r}")
+        raise ScriptError(f"port {port} returned HTTP {status} for {path}: {body[:300]!r}")
     return json.loads(body)
 
 

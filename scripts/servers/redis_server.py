@@ -11,8 +11,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import Trouble, wait_until
-from servers.server_folder import Kept, as_user, install
+from localnet.network import ScriptError, wait_until
+from servers.server_folder import ServerDirectory, as_user, install
 from tallystick.network.transport.tls import make_identity
 
 PORT = 7697
@@ -42,7 +42,7 @@ dir {folder}
 class Server:
     """A Redis server and its directory."""
 
-    kept: Kept
+    kept: ServerDirectory
     port: int
 
     @property
@@ -58,7 +58,7 @@ class Server:
         )
 
     def command(self, *words: str) -> str:
-        """Run a Redis command and return the reply. Raise `Trouble` if it fails."""
+        """Run a Redis command and return the reply. Raise `ScriptError` if it fails."""
         run = subprocess.run(
             [_program("redis-cli"), "-p", str(self.port), "--no-auth-warning", "-e", *words],
             capture_output=True,
@@ -67,7 +67,7 @@ class Server:
             env={"REDISCLI_AUTH": (self.kept.folder / "password").read_text()},
         )
         if run.returncode:
-            raise Trouble(f"Redis command failed: {(run.stderr or run.stdout).strip()[-300:]}")
+            raise ScriptError(f"Redis command failed: {(run.stderr or run.stdout).strip()[-300:]}")
         return run.stdout.strip()
 
     def start(self) -> None:
@@ -82,11 +82,11 @@ class Server:
     def _answers(self) -> bool:
         try:
             return self.command("ping") == "PONG"
-        except Trouble:
+        except ScriptError:
             return False
 
 
-def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start Redis and return the settings for books.toml and node.toml. A `port` of 0 reuses the
     previous port.
     """
@@ -102,14 +102,14 @@ def start(kept: Kept, port: int = 0, _network: Path | None = None) -> list[str]:
     ]
 
 
-def server_in(kept: Kept, port: int = 0) -> Server:
+def server_in(kept: ServerDirectory, port: int = 0) -> Server:
     """Start and return the Redis server in a directory, installing and configuring it first if
     necessary.
     """
     if shutil.which("redis-server") is None:
         install("redis-server")
     kept.make(USER)
-    server = Server(kept, kept.settle_port(port, PORT, 2))
+    server = Server(kept, kept.choose_port(port, PORT, 2))
     if not kept.running():
         _set_up(server)
     server.start()
@@ -151,5 +151,5 @@ def _give(path: Path) -> None:
 def _program(name: str) -> str:
     found = shutil.which(name)
     if found is None:
-        raise Trouble(f"{name} is not installed")
+        raise ScriptError(f"{name} is not installed")
     return found

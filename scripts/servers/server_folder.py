@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from localnet.network import Trouble, is_free, wait_until
+from localnet.network import ScriptError, is_free, wait_until
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 """Debian runs this script to decide whether a package may start its service."""
@@ -26,7 +26,7 @@ LOCK_S = 300
 """How long apt-get waits for another apt-get to release the lock."""
 
 
-def kept_folder(named: Path | None) -> Path:
+def servers_root(named: Path | None) -> Path:
     """Return the parent directory of all servers' data. For root it is outside the checkout,
     because the servers run as users who cannot access the checkout.
     """
@@ -38,7 +38,7 @@ def kept_folder(named: Path | None) -> Path:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class ServerDirectory:
     """One server's directory, and the processes started from it."""
 
     folder: Path
@@ -72,10 +72,10 @@ class Kept:
                 env=None if env is None else {**os.environ, **env},
                 **as_user(user),
             )
-        (self.folder / f"{name}.pid").write_text(f"{process.pid} {_begun(process.pid)}")
+        (self.folder / f"{name}.pid").write_text(f"{process.pid} {_start_time(process.pid)}")
         return process.pid
 
-    def settle_port(self, wanted: int, usual: int, count: int = 1, lasting: bool = False) -> int:
+    def choose_port(self, wanted: int, usual: int, count: int = 1, lasting: bool = False) -> int:
         """Choose the server's first port and record it for the next start.
 
         The port is `wanted` if given, else the previous port, else `usual`. With `lasting`, the
@@ -87,13 +87,13 @@ class Kept:
             way = (
                 "use --anew to recreate it, which deletes its data" if lasting else "stop it first"
             )
-            raise Trouble(f"{self.folder.name} is already configured for port {used}; {way}")
+            raise ScriptError(f"{self.folder.name} is already configured for port {used}; {way}")
         ports = range(port, port + count)
         if not self.running():
-            with contextlib.suppress(Trouble):  # a killed server holds its ports briefly
+            with contextlib.suppress(ScriptError):  # a killed server holds its ports briefly
                 wait_until(lambda: all(map(is_free, ports)), "", 5.0)
             if taken := [each for each in ports if not is_free(each)]:
-                raise Trouble(f"port {taken[0]} is in use; choose another with --port")
+                raise ScriptError(f"port {taken[0]} is in use; choose another with --port")
         (self.folder / "port").write_text(str(port))
         return port
 
@@ -108,7 +108,7 @@ class Kept:
         """
         for path in sorted(self.folder.glob("*.pid"), reverse=True) if self.folder.is_dir() else ():
             pid, begun = path.read_text().split()
-            if _begun(int(pid)) == begun:
+            if _start_time(int(pid)) == begun:
                 yield path.stem, int(pid)
 
     def running(self) -> bool:
@@ -133,10 +133,10 @@ class Kept:
 
 
 def _ended(pid: int) -> bool:
-    return not _begun(pid)
+    return not _start_time(pid)
 
 
-def _begun(pid: int) -> str:
+def _start_time(pid: int) -> str:
     """Return a process's start time, or an empty string if it is not running. The start time guards
     against reuse of the process id.
     """
@@ -158,7 +158,7 @@ def make_user(name: str) -> None:
         command = ["useradd", "--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", name]  # fmt: skip
         run = subprocess.run(command, capture_output=True, text=True, check=False)
         if run.returncode:
-            raise Trouble(f"could not create user {name}: {run.stderr.strip()}") from None
+            raise ScriptError(f"could not create user {name}: {run.stderr.strip()}") from None
 
 
 def as_user(user: str) -> dict[str, Any]:
@@ -174,7 +174,7 @@ def as_user(user: str) -> dict[str, Any]:
 def install(*packages: str) -> None:
     """Install Debian packages without starting their services."""
     if os.getuid() != 0 or shutil.which("apt-get") is None:
-        raise Trouble(
+        raise ScriptError(
             "required packages are missing; on Debian, run: sudo apt-get install "
             f"{' '.join(packages)}"
         )
@@ -198,7 +198,9 @@ def install(*packages: str) -> None:
             )
             if words == ["install"] and run.returncode == 0:
                 return
-    raise Trouble(f"apt-get could not install {' '.join(packages)}: {run.stderr.strip()[-500:]}")
+    raise ScriptError(
+        f"apt-get could not install {' '.join(packages)}: {run.stderr.strip()[-500:]}"
+    )
 
 
 @contextlib.contextmanager

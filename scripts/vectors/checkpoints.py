@@ -12,8 +12,8 @@ from tallystick.network.proofs.checkpoints import (
     FORMAT,
     Checkpoint,
     CheckpointDocument,
-    KeptCheckpoint,
     Statement,
+    StoredCheckpoint,
     bitmap_of,
     document_to_bytes,
     note_of,
@@ -35,7 +35,7 @@ from tallystick.network.wire import bls
 from tallystick.network.wire.errors import invariant, present
 from tallystick.network.wire.ids import NodeId
 from vectors.examples import LANE, Network, checkpoint_key, vote_key
-from vectors.receipts import Maker, closing
+from vectors.receipts import ReceiptBuilder, closing
 
 SIZE = 300
 """The number of leaves in the example log, which gives one full tile and one partial tile."""
@@ -73,7 +73,7 @@ def of_epoch_1(network: Network, statement: Statement) -> CheckpointDocument:
     """Return a checkpoint document for epoch 1, in which bank A's spare 101 has replaced validator
     1 and is one of the signers.
     """
-    step = closing(Maker(network))
+    step = closing(ReceiptBuilder(network))
     members = MemberSet.of(step.members, network.genesis.engine)
     later = signed(network, replace(statement, epoch=1), (0, 2, 101), members)
     return CheckpointDocument(FORMAT, 1, later, (step,))
@@ -89,7 +89,7 @@ def checkpoint_vectors(network: Network) -> dict[str, Any]:
     head = statement.head(network.genesis)
     text = head.text().encode()
     votes = tuple(CertVote(NodeId(each), vote_key(0x10 + each).sign(text)) for each in SIGNERS)
-    note = note_of(KeptCheckpoint(good, votes), network.genesis, members)
+    note = note_of(StoredCheckpoint(good, votes), network.genesis, members)
     witness = NoteKey("witness.example/w1", WITNESS.public_key().public_bytes_raw(), COSIGNATURE_V1)
     seen = cosignature_message(head, TIME_S)
     line = cosignature_line(witness, TIME_S, WITNESS.sign(seen))

@@ -35,7 +35,7 @@ from vectors.receipts import (
     HELD,
     QUEUED,
     Example,
-    Maker,
+    ReceiptBuilder,
     anchored,
     closing,
     geneses,
@@ -45,7 +45,7 @@ from vectors.receipts import (
 )
 
 
-def forgeries(make: Maker) -> Iterator[Example]:
+def forgeries(make: ReceiptBuilder) -> Iterator[Example]:
     """Yield all forgeries, in the order of the verification steps."""
     yield from false_epochs(make)
     yield from false_blocks(make)
@@ -56,7 +56,7 @@ def forgeries(make: Maker) -> Iterator[Example]:
     yield from false_outcomes(make)
 
 
-def false_epochs(make: Maker) -> Iterator[Example]:
+def false_epochs(make: ReceiptBuilder) -> Iterator[Example]:
     step = closing(make)
     members = step.members
     twins = (members.members[0], replace(members.members[1], vote_key=members.members[0].vote_key))
@@ -84,7 +84,7 @@ def false_epochs(make: Maker) -> Iterator[Example]:
     yield Example("members of epoch 1 whom nothing leads to", "pbft", none, "header")
 
 
-def reclosed(make: Maker, members: EpochMembers) -> Any:
+def reclosed(make: ReceiptBuilder, members: EpochMembers) -> Any:
     """Return the epoch's closing block with `members` as the next validator set, certified by the
     old validators.
     """
@@ -94,7 +94,7 @@ def reclosed(make: Maker, members: EpochMembers) -> Any:
     return replace(step, result=result, certificate=certificate, members=members)
 
 
-def false_blocks(make: Maker) -> Iterator[Example]:
+def false_blocks(make: ReceiptBuilder) -> Iterator[Example]:
     payment = make.transfer()
     good, later = make.receipt(payment), anchored(make)
     headers: dict[str, dict[str, Any]] = {
@@ -125,7 +125,7 @@ def false_blocks(make: Maker) -> Iterator[Example]:
         yield Example(name, "pbft", receipt, "link")
 
 
-def false_certificates(make: Maker) -> Iterator[Example]:
+def false_certificates(make: ReceiptBuilder) -> Iterator[Example]:
     payment = make.transfer()
     good = make.receipt(payment)
     votes = good.block.certificate.votes
@@ -154,7 +154,7 @@ def false_certificates(make: Maker) -> Iterator[Example]:
         ),
     }.items():
         yield Example(name, "pbft", receipt, "certificate")
-    weak = Maker(Network(geneses()["weak"]))
+    weak = ReceiptBuilder(Network(geneses()["weak"]))
     nothing = (1).to_bytes(32, "little") + bytes(32)
     made = weak.receipt(weak.transfer())
     forged = replace(made.block.certificate.votes[0], signature=nothing)
@@ -162,7 +162,7 @@ def false_certificates(make: Maker) -> Iterator[Example]:
     yield Example("anybody's vote for a key of small order", "weak", anybody, "certificate")
 
 
-def with_torsion(make: Maker, receipt: Receipt) -> CertVote:
+def with_torsion(make: ReceiptBuilder, receipt: Receipt) -> CertVote:
     """Return validator 0's vote with a point of order 2 added to R, so that [8][s]B = [8](R + [k]A)
     holds but [s]B = R + [k]A does not.
     """
@@ -193,7 +193,7 @@ def with_torsion(make: Maker, receipt: Receipt) -> CertVote:
     return CertVote(NodeId(0), commitment + s.to_bytes(32, "little"))
 
 
-def false_transactions(make: Maker) -> Iterator[Example]:
+def false_transactions(make: ReceiptBuilder) -> Iterator[Example]:
     opening = example_payments(make.network)[0]
     change = example_changes(make.network)[0]
     assert isinstance(change, ChangeMembers)
@@ -226,7 +226,7 @@ def false_transactions(make: Maker) -> Iterator[Example]:
         yield Example(name, "pbft", make.receipt(payment, said), "identity")
 
 
-def false_signatures(make: Maker) -> Iterator[Example]:
+def false_signatures(make: ReceiptBuilder) -> Iterator[Example]:
     payment = make.transfer()
     one, two = payment.witnesses
     order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
@@ -261,7 +261,7 @@ def key_of(witness: Witness) -> bytes:
     return witness.key
 
 
-def false_places(make: Maker) -> Iterator[Example]:
+def false_places(make: ReceiptBuilder) -> Iterator[Example]:
     payment = make.transfer()
     good, second = make.receipt(payment), make.receipt(payment, {"index": 1})
     for name, receipt in {
@@ -278,7 +278,7 @@ def false_places(make: Maker) -> Iterator[Example]:
         yield Example(name, "pbft", replace(good, outcome_path=path), "executed")
 
 
-def false_outcomes(make: Maker) -> Iterator[Example]:
+def false_outcomes(make: ReceiptBuilder) -> Iterator[Example]:
     payment, opening = make.transfer(), example_payments(make.network)[0]
     late = make.transfer(settle_by_ms=CREATED_MS + 999)
     forbids = (Finding(1, 1, 2, 1, 0, 0),)

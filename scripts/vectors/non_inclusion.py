@@ -33,7 +33,7 @@ from tallystick.network.proofs.non_inclusion import (
     AbsenceProof,
     Neighbour,
     check_absence,
-    sought,
+    lowest_authorized_entry,
 )
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.state_map import StateMap
@@ -58,7 +58,7 @@ FILLERS = 60
 """The number of filler records in the state, in addition to those that are proven."""
 
 
-class Shown:
+class ClosedWindowState:
     """A certified state with one closed expiry window that contains `entries`."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Shown:
     def absence(self, transaction: Transaction) -> Absence:
         """Return the non-inclusion proof that a node would produce for `transaction`."""
         digest = self.network.digester.digest(transaction)
-        place = sought(transaction.account, transaction.id, digest)
+        place = lowest_authorized_entry(transaction.account, transaction.id, digest)
         at = bisect_left(self.entries, place)
         key_hashes = (sha256(WINDOWS_KEY).digest(), sha256(window_key(self.start_ms)).digest())
         mark_proof, window_proof = (self.state.prove(each) for each in key_hashes)
@@ -139,13 +139,15 @@ def example_entries(network: Network) -> list[bytes]:
     return [own, *others]
 
 
-def shown_of(network: Network, entries: Sequence[bytes], fillers: int = FILLERS) -> Shown:
+def shown_of(
+    network: Network, entries: Sequence[bytes], fillers: int = FILLERS
+) -> ClosedWindowState:
     """Return a state in which the window of the transfer's deadline contains `entries` and has just
     closed.
     """
     window_ms = network.genesis.parameters.window_ms
     start_ms = window_start(lost_transfer(network).valid_until_ms, window_ms)
-    return Shown(network, entries, start_ms, start_ms + window_ms, fillers)
+    return ClosedWindowState(network, entries, start_ms, start_ms + window_ms, fillers)
 
 
 def example_absences(network: Network) -> dict[str, Absence]:
@@ -233,7 +235,7 @@ def absence_vectors(network: Network) -> dict[str, Any]:
     entries = sorted(example_entries(network))
     return {
         "entries": entries,
-        "place": sought(entries[1][:20], entries[1][20:52], entries[1][52:84]),
+        "place": lowest_authorized_entry(entries[1][:20], entries[1][20:52], entries[1][52:84]),
         "window_key": window_key(shown_of(network, entries).start_ms),
         "window": CLOSED_WINDOW.encode(ClosedWindow(len(entries), Tree(leaf_hashes(entries)).root)),
         "mark": WINDOWS_MARK.encode(true["between"].proof.mark),

@@ -78,7 +78,7 @@ def geneses() -> dict[str, Genesis]:
 
 
 @dataclass(frozen=True, slots=True)
-class Maker:
+class ReceiptBuilder:
     """Builds blocks, certificates and receipts for one network, signed by any chosen validators."""
 
     network: Network
@@ -195,12 +195,12 @@ def in_certificate(receipt: Receipt, **changes: Any) -> Receipt:
     return in_block(receipt, certificate=replace(receipt.block.certificate, **changes))
 
 
-def genuine(make: Maker) -> Iterator[Example]:
+def genuine(make: ReceiptBuilder) -> Iterator[Example]:
     opening, issue, _ = example_payments(make.network)
     change, activation = example_changes(make.network)
     payment = make.transfer()
     most = Finding(30, U63_MAX, 1, U63_MAX, U63_MAX, U63_MAX)
-    raft = Maker(Network(geneses()["raft"]))
+    raft = ReceiptBuilder(Network(geneses()["raft"]))
     stranger = make.signed(payment, 5)
     receipts = {
         "a payment settles": make.receipt(payment),
@@ -240,7 +240,7 @@ def genuine(make: Maker) -> Iterator[Example]:
     yield Example("half of Raft's members are no majority", "raft", raft_two, "certificate")
 
 
-def anchored(make: Maker) -> Receipt:
+def anchored(make: ReceiptBuilder) -> Receipt:
     """Return a receipt for block 1 that is proven through the history tree and certificate of block
     2.
     """
@@ -260,7 +260,7 @@ def anchored(make: Maker) -> Receipt:
     return in_block(receipt, anchor=anchor, certificate=certificate)
 
 
-def closing(make: Maker, **changes: Any) -> EpochStep:
+def closing(make: ReceiptBuilder, **changes: Any) -> EpochStep:
     """Return the epoch step in which block 1 closes epoch 0 and bank A's spare 101 replaces
     validator 1.
     """
@@ -271,7 +271,7 @@ def closing(make: Maker, **changes: Any) -> EpochStep:
     return replace(step, **changes)
 
 
-def next_epoch(make: Maker, *steps: EpochStep, **header: Any) -> Receipt:
+def next_epoch(make: ReceiptBuilder, *steps: EpochStep, **header: Any) -> Receipt:
     """Return a receipt for block 2, the first block of epoch 1, certified by validators 0, 2 and
     101.
     """

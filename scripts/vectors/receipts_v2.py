@@ -35,7 +35,7 @@ from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.transactions import MovesMoney, Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode
 from vectors.examples import CREATED_MS, example_payment, example_payments
-from vectors.receipts import FILLER, U63_MAX, Example, Maker
+from vectors.receipts import FILLER, U63_MAX, Example, ReceiptBuilder
 
 SEED: Final = b"\x02" * 16
 """The seed of bank A's root account in the genesis document."""
@@ -56,14 +56,16 @@ ON_TIME: Final[dict[str, Any]] = {"time_ms": CREATED_MS + 1_000}
 A_DAY_LATER: Final[dict[str, Any]] = {"time_ms": CREATED_MS + 86_400_000}
 
 
-def shown(make: Maker, transaction: Transaction, findings: tuple[Finding2, ...]) -> ShownFindings:
+def shown(
+    make: ReceiptBuilder, transaction: Transaction, findings: tuple[Finding2, ...]
+) -> ShownFindings:
     """Return `findings` with the blinding value that the ledger would use."""
     (blind,) = blinds_for([SEED + make.network.digester.digest(transaction)])
     return ShownFindings(1, blind, findings)
 
 
 def receipt2(
-    make: Maker,
+    make: ReceiptBuilder,
     transaction: Transaction,
     findings: tuple[Finding2, ...] = (),
     header: dict[str, Any] | None = None,
@@ -83,7 +85,7 @@ def receipt2(
 
 
 def _sealed(
-    make: Maker,
+    make: ReceiptBuilder,
     raw: bytes,
     outcome: Outcome2,
     header: dict[str, Any] | None = None,
@@ -97,7 +99,7 @@ def _sealed(
     return Receipt2(2, raw, outcome, path, executed.path(0), proof, opening)
 
 
-def of_later_kind(make: Maker, chain: int | None = None, **said: Any) -> Receipt2:
+def of_later_kind(make: ReceiptBuilder, chain: int | None = None, **said: Any) -> Receipt2:
     """Return a receipt for a transaction of kind 13, which no current release defines."""
     known = receipt2(make, make.transfer()).outcome
     chain = make.network.chain if chain is None else chain
@@ -106,7 +108,7 @@ def of_later_kind(make: Maker, chain: int | None = None, **said: Any) -> Receipt
     return _sealed(make, raw, replace(known, **(about | said)))
 
 
-def genuine2(make: Maker) -> Iterator[Example]:
+def genuine2(make: ReceiptBuilder) -> Iterator[Example]:
     """Yield one valid version 2 receipt of each kind."""
     payment, waits = make.transfer(), example_payment(make.network)
     opening, issue, _ = example_payments(make.network)
@@ -135,7 +137,7 @@ def genuine2(make: Maker) -> Iterator[Example]:
         yield Example(f"version 2: {name}", "pbft", receipt)
 
 
-def forgeries2(make: Maker) -> Iterator[Example]:
+def forgeries2(make: ReceiptBuilder) -> Iterator[Example]:
     """Yield forged version 2 receipts, each with one defect and correctly signed."""
     payment, waits = make.transfer(), example_payment(make.network)
     opening = example_payments(make.network)[0]

@@ -47,7 +47,7 @@ HELD_MINOR: Final = 5_000_000
 _SEED: Final = b"\x5e" * 16
 
 
-class Told:
+class ExampleStatement:
     """The data for an example statement: two blocks, bank A's account record after each, and the
     receipts of the second block's payments.
     """
@@ -114,7 +114,7 @@ class Told:
         return statement_of(self.account, records or self.records, receipts)
 
 
-def false_statements(told: Told) -> dict[str, tuple[str, ProvenStatement]]:
+def false_statements(told: ExampleStatement) -> dict[str, tuple[str, ProvenStatement]]:
     """Return invalid statements, each with the verification step that must fail."""
     paid, back = told.receipts
     whole = told.statement(told.receipts)
@@ -131,7 +131,7 @@ def false_statements(told: Told) -> dict[str, tuple[str, ProvenStatement]]:
 
 def statement_vectors(network: Network) -> dict[str, Any]:
     """Return the encoded statement vectors, and the valid statement as a JSON file."""
-    told, verifier = Told(network), Verifier(network.genesis)
+    told, verifier = ExampleStatement(network), Verifier(network.genesis)
     whole = told.statement(told.receipts)
     invariant(check_statement(verifier, whole).ok, "the example does not verify")
     return {

@@ -18,7 +18,7 @@ import structlog
 from prometheus_client import CollectorRegistry, Gauge
 
 from tallystick.common.atomic_files import write_output
-from tallystick.network.openid_client import Offer
+from tallystick.network.openid_client import ProviderEndpoints
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.identity_providers import IssuerEntry
 from tallystick.server.auth.jwks import IssuerKey, published_keys
@@ -52,7 +52,7 @@ class FoundKeys:
         self.keys: dict[str, IssuerKey] = {}
         self.silent_since_s: float | None = None
         """When it did not answer for the first time since it last did, in seconds since 1970."""
-        self._offer: Offer | None = None
+        self._offer: ProviderEndpoints | None = None
         self._kept, self._changed, self._clock_s = kept, changed, clock_s
         self._document = b""
         self._clock_is_off = False
@@ -77,7 +77,7 @@ class FoundKeys:
         return self.entry.scope_claims
 
     @property
-    def offer(self) -> Offer | None:
+    def offer(self) -> ProviderEndpoints | None:
         """What it offers; None until it has given its keys as well, and while it is silent."""
         return self._offer if self.silent_since_s is None else None
 

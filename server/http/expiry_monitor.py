@@ -10,10 +10,10 @@ from prometheus_client import CollectorRegistry
 from tallystick.common.background_tasks import in_background
 from tallystick.server.http.access_control import load_principals
 from tallystick.server.process.credential_expiry import (
-    Expiring,
+    CredentialKind,
     Expiry,
-    Kind,
-    certificate_end,
+    ExpiryMonitor,
+    certificate_expiry,
 )
 
 
@@ -25,17 +25,17 @@ def expiring_clients(principals: Path | None) -> Iterator[Expiry]:
         return  # `server.http.credential_store` reports a file that cannot be used
     ends: dict[str, int] = {}
     for each in listed:
-        name, end_s = each.principal.name, certificate_end(each.certificate_pem.encode())
+        name, end_s = each.principal.name, certificate_expiry(each.certificate_pem.encode())
         ends[name] = max(end_s, ends.get(name, end_s))
     for name, end_s in ends.items():
-        yield Expiry(Kind.CLIENT, name.removeprefix("key:"), end_s)
+        yield Expiry(CredentialKind.CLIENT, name.removeprefix("key:"), end_s)
 
 
 def watch_expiring(
     app: web.Application, registry: CollectorRegistry, find: Callable[[], Iterable[Expiry]]
 ) -> None:
     """Tell what expires for as long as `app` is served: as a metric and in the log. `find` reads the files, on a thread."""
-    expiring = Expiring(find)
+    expiring = ExpiryMonitor(find)
     registry.register(expiring)
 
     async def watching(_: web.Application) -> AsyncIterator[None]:

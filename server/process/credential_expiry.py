@@ -22,18 +22,18 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 DAY_S: Final = 86_400
-TOLD_DAYS: Final = (90, 30, 7, 0)
+WARNING_DAYS: Final = (90, 30, 7, 0)
 """Days before expiry at which a warning is logged; 0 means expired. Some banks need weeks to obtain
 a CA-issued certificate.
 """
-LOOK_S: Final = 600.0
+CHECK_INTERVAL_S: Final = 600.0
 """Interval between file checks. The alert for a renewed credential clears within this time."""
 FILE_BYTES_MAX: Final = 64 * 1024
 
 log = structlog.get_logger("expiry")
 
 
-class Kind(StrEnum):
+class CredentialKind(StrEnum):
     """The type of credential that expires."""
 
     CERTIFICATE = "certificate"
@@ -48,7 +48,7 @@ class Kind(StrEnum):
 class Expiry:
     """A credential and its expiry time, in seconds since the Unix epoch."""
 
-    kind: Kind
+    kind: CredentialKind
     name: str
     """The credential's owner."""
     at_s: int
@@ -62,18 +62,18 @@ class Expiry:
         return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
 
     def told(self, now_s: float) -> int:
-        """Return how many of the warning thresholds in `TOLD_DAYS` have been reached."""
-        return sum(1 for days in TOLD_DAYS if self.at_s - now_s <= days * DAY_S)
+        """Return how many of the warning thresholds in `WARNING_DAYS` have been reached."""
+        return sum(1 for days in WARNING_DAYS if self.at_s - now_s <= days * DAY_S)
 
 
-def certificate_end(pem: bytes) -> int:
+def certificate_expiry(pem: bytes) -> int:
     """Return the expiry time of a PEM certificate as a Unix timestamp. Raises `ValueError` if the
     certificate is invalid.
     """
     return int(x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp())
 
 
-def token_end(token: bytes) -> int:
+def token_expiry(token: bytes) -> int:
     """Return a JWT's `exp` claim without verifying the signature, which is the recipient's job.
     Raises `ValueError` if the claim is missing.
     """
@@ -88,14 +88,14 @@ def token_end(token: bytes) -> int:
 
 
 def expiry_of(
-    kind: Kind, name: str, path: Path, read: Callable[[bytes], int] | None = None
+    kind: CredentialKind, name: str, path: Path, read: Callable[[bytes], int] | None = None
 ) -> Iterator[Expiry]:
     """Yield the expiry of the credential in a file, or nothing if the file is unreadable or
     invalid.
 
     The code that uses the file reports such errors. `read` overrides the default parser for `kind`.
     """
-    read = read or (token_end if kind is Kind.TOKEN else certificate_end)
+    read = read or (token_expiry if kind is CredentialKind.TOKEN else certificate_expiry)
     try:
         with path.open("rb") as file:
             yield Expiry(kind, name, read(file.read(FILE_BYTES_MAX)))
@@ -103,7 +103,7 @@ def expiry_of(
         return
 
 
-class Expiring(Collector):
+class ExpiryMonitor(Collector):
     """Periodically checks a server's certificates and tokens, and exports their expiry times to
     Prometheus.
     """
@@ -117,7 +117,7 @@ class Expiring(Collector):
         self._find = find
         self._now_s = now_s
         self._found: tuple[Expiry, ...] = ()
-        self._told: dict[tuple[Kind, str], int] = {}
+        self._told: dict[tuple[CredentialKind, str], int] = {}
 
     def look(self) -> None:
         """Read the credential files, and log a warning for each credential that has crossed a new
@@ -139,7 +139,7 @@ class Expiring(Collector):
                 await asyncio.to_thread(self.look)
             except Exception:  # one malformed file must not stop future checks
                 log.exception("expiry not looked at")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     def describe(self) -> Iterator[GaugeMetricFamily]:
         """Return nothing, because no file has been read when this is registered."""

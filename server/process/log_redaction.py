@@ -13,7 +13,7 @@ from itertools import islice
 
 from msgspec import Struct
 
-BLOT = "[redacted]"
+REDACTED = "[redacted]"
 BYTES_SHOWN_MAX = 64
 """Maximum bytes shown in full, enough for a digest or key hash. Longer values show a prefix and
 their length.
@@ -47,7 +47,7 @@ def plain(value: object, depth: int = DEPTH_MAX) -> object:
     if isinstance(value, str):
         # Few strings contain either marker, and the regular expression is ten times slower.
         suspect = "PRIVATE KEY" in value or "eyJ" in value
-        return BLOT if suspect and _PEM.search(value) else value
+        return REDACTED if suspect and _PEM.search(value) else value
     if isinstance(value, bytes | bytearray | memoryview):
         shown = bytes(value[:BYTES_SHOWN_MAX]).hex()
         return shown if len(value) <= BYTES_SHOWN_MAX else f"{shown}… ({len(value)} bytes)"
@@ -77,5 +77,5 @@ def _named(pairs: Mapping[object, object], depth: int) -> dict[str, object]:
     for key, value in islice(pairs.items(), ITEMS_MAX):
         name, hidden = _field(key if type(key) is str else str(plain(key, 0)))
         secret = hidden and not isinstance(value, int)
-        shown[name] = BLOT if secret else plain(value, depth - 1)
+        shown[name] = REDACTED if secret else plain(value, depth - 1)
     return shown

@@ -19,7 +19,7 @@ load.
 """
 PIECE_BYTES: Final = 64 * 1024
 """Maximum bytes per write call. It matches the pipe capacity, so that readers get whole lines."""
-LAST_WORDS_SECONDS: Final = 1.0
+FLUSH_TIMEOUT_SECONDS: Final = 1.0
 """How long an exiting process waits for its remaining log lines to be written."""
 
 _MISSED: Final = (
@@ -82,7 +82,7 @@ class LogOutput:
     def flush(self) -> None:
         """Do nothing. Loggers call this after every line, and it must not block."""
 
-    def finish(self, seconds: float = LAST_WORDS_SECONDS) -> bool:
+    def finish(self, seconds: float = FLUSH_TIMEOUT_SECONDS) -> bool:
         """Wait up to `seconds` for all queued lines to be written or dropped. Return True if none
         remain.
         """
@@ -130,7 +130,7 @@ class LogOutput:
         return 0
 
 
-def let_go_of_output() -> None:
+def detach_output() -> None:
     """Redirect standard output and standard error to /dev/null before the interpreter exits.
 
     Otherwise, a failure to flush their buffers would change the exit code to 120, and an unread

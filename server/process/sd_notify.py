@@ -11,7 +11,7 @@ import structlog
 _log = structlog.get_logger("service-manager")
 
 
-def tell(*states: str) -> None:
+def notify_service_manager(*states: str) -> None:
     """Send states such as `READY=1` or `STOPPING=1` to the service manager. Never blocks or raises;
     if a notification is lost, the manager's own configuration applies.
     """

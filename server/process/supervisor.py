@@ -28,7 +28,7 @@ import uvloop
 from tallystick.common.background_tasks import DIED
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.huge_pages import use_large_pages
-from tallystick.server.process.sd_notify import tell
+from tallystick.server.process.sd_notify import notify_service_manager
 
 EXIT_OK: Final = 0
 EXIT_DIED: Final = 1
@@ -54,7 +54,7 @@ END_SECONDS_MAX: Final = 60.0
 event loop and all its timeouts.
 """
 
-OPEN_FILES_WANTED: Final = 16_384
+OPEN_FILES_TARGET: Final = 16_384
 """Target limit on open files, enough for 1,024 clients, several times as many unauthenticated
 handshakes in five seconds, and 1,000 LevelDB tables. At the usual limit of 1,024, idle connections
 could use up the descriptors that the database needs for its next log, and the node would halt.
@@ -72,7 +72,7 @@ _log = structlog.get_logger("supervisor")
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class NodeComponent:
     """A node component with its start and stop functions."""
 
     name: str
@@ -85,7 +85,7 @@ class Supervisor:
 
     def __init__(
         self,
-        parts: Sequence[Part],
+        parts: Sequence[NodeComponent],
         wait_halted: Callable[[], Awaitable[str]],
         reread: Callable[[], None] = lambda: None,
     ) -> None:
@@ -106,7 +106,7 @@ class Supervisor:
         """Start the components, call `ready`, wait for shutdown and return the exit code. If a
         component fails to start, stop the earlier ones and re-raise its error.
         """
-        started: list[Part] = []
+        started: list[NodeComponent] = []
         asyncio.get_running_loop().set_exception_handler(self._on_error)
         try:
             for part in self._parts:
@@ -117,9 +117,9 @@ class Supervisor:
                 tune_collector()
                 _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
                 ready()
-                tell("READY=1")
+                notify_service_manager("READY=1")
                 code = await self._until_the_end()
-                tell("STOPPING=1")
+                notify_service_manager("STOPPING=1")
                 if _Process.ending is not None:
                     _Process.ending.put(code)
                 return code
@@ -227,14 +227,14 @@ def run_process(
 
 
 def raise_open_files() -> None:
-    """Raise the open file limit to `OPEN_FILES_WANTED`, or to the hard limit if that is lower."""
+    """Raise the open file limit to `OPEN_FILES_TARGET`, or to the hard limit if that is lower."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_WANTED:
+    if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_TARGET:
         return
-    allowed = OPEN_FILES_WANTED
+    allowed = OPEN_FILES_TARGET
     if hard != resource.RLIM_INFINITY and hard < allowed:
         allowed = hard
-        _log.warning("few open files", allowed=hard, wanted=OPEN_FILES_WANTED)
+        _log.warning("few open files", allowed=hard, wanted=OPEN_FILES_TARGET)
     resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
 
 
@@ -247,7 +247,7 @@ def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
     gc.set_threshold(*thresholds)
 
 
-async def _stop(part: Part) -> None:
+async def _stop(part: NodeComponent) -> None:
     try:
         async with asyncio.timeout(STOP_SECONDS_MAX):
             await part.stop()

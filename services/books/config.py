@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.config import toml_fault
+from tallystick.server.config import describe_toml_error
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.settings import PER_S_MAX, routes_in
 from tallystick.services.books.time_zones import zone_of
@@ -98,7 +98,7 @@ def document_in(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except ValueError as error:
-        raise OperationalError(f"{path} is not TOML: {toml_fault(error)}") from None
+        raise OperationalError(f"{path} is not TOML: {describe_toml_error(error)}") from None
 
 
 def _read(document: dict[str, Any], folder: Path) -> tuple[dict[str, Any], list[str]]:

@@ -26,13 +26,13 @@ from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.errors import (
-    AGAIN,
-    NO_SUCH_TEXT,
-    OVERLAPPED,
+    RETRYABLE_READ_STATES,
     UNREACHABLE,
+    UNSUPPORTED_CHARACTER,
     UNWRITABLE,
-    postgres_sentence,
-    sqlite_sentence,
+    WRITE_CONFLICT_STATES,
+    postgres_error_message,
+    sqlite_error_message,
     state_of,
 )
 from tallystick.services.db.network_filesystems import MOUNTS, network_file_system
@@ -133,7 +133,7 @@ def _worded(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None
         yield
     except Exception as error:
         if state_of(error) in UNWRITABLE:
-            raise Refused(RejectReason.BAD_FIELD, NO_SUCH_TEXT) from None
+            raise Refused(RejectReason.BAD_FIELD, UNSUPPORTED_CHARACTER) from None
         sentence = sentence_of(error)
         if sentence is None:
             raise
@@ -207,7 +207,7 @@ class SqliteDatabase:
                 self._is_there = self.path.exists() and self.path.stat().st_size > 0
                 if not self._is_there:
                     raise OperationalError(NOT_BEGUN)
-            with _worded(sqlite_sentence), self._reading.begin() as connection:
+            with _worded(sqlite_error_message), self._reading.begin() as connection:
                 return work(connection, *args, **kwargs)
 
         return await asyncio.get_running_loop().run_in_executor(self._readers, run)
@@ -224,7 +224,7 @@ class SqliteDatabase:
 
     async def _write(self, synchronous: str, work: Callable[[Connection], T]) -> T:
         def run() -> T:
-            with _worded(sqlite_sentence), self._writing.connect() as connection:
+            with _worded(sqlite_error_message), self._writing.connect() as connection:
                 driver: Any = connection.connection.driver_connection
                 driver.execute(f"PRAGMA synchronous={synchronous}")
                 with connection.begin():
@@ -258,7 +258,7 @@ class SqliteDatabase:
         """SQLite leaves deleted rows in its pages until these are used again. So the file is written anew, and its log begun anew."""
 
         def run() -> None:
-            with _worded(sqlite_sentence), self._writing.connect() as connection:
+            with _worded(sqlite_error_message), self._writing.connect() as connection:
                 driver: Any = connection.connection.driver_connection
                 if driver.execute("PRAGMA user_version").fetchone()[0] >= SWEPT:
                     return
@@ -322,7 +322,7 @@ class PostgresDatabase:
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        with _worded(postgres_sentence):
+        with _worded(postgres_error_message):
             own = time.monotonic() - self._kept_s < OWN_S
             *others, last = reversed(self._reading) if own else self._reading
             for engine in others:
@@ -330,14 +330,14 @@ class PostgresDatabase:
                     return await _run(engine, lambda connection: work(connection, *args, **kwargs))
                 except Exception as error:
                     # It is down, or has cancelled a read that stood in the way of what it receives.
-                    if not state_of(error).startswith(AGAIN):
+                    if not state_of(error).startswith(RETRYABLE_READ_STATES):
                         raise
             return await _run(last, lambda connection: work(connection, *args, **kwargs))
 
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        with _worded(postgres_sentence):
+        with _worded(postgres_error_message):
             return await _run(self._writing, lambda connection: work(connection, *args, **kwargs))
 
     async def keep(
@@ -347,13 +347,13 @@ class PostgresDatabase:
             connection.execute(text("SET LOCAL synchronous_commit = on"))
             return work(connection, *args, **kwargs)
 
-        with _worded(postgres_sentence):
+        with _worded(postgres_error_message):
             for left in reversed(range(OVERLAPS_MAX)):
                 try:
                     done = await _run(self._writing, durable)
                     break
                 except Exception as error:
-                    if not left or state_of(error) not in OVERLAPPED:
+                    if not left or state_of(error) not in WRITE_CONFLICT_STATES:
                         raise
         self._kept_s = time.monotonic()
         return done

@@ -19,7 +19,7 @@ import structlog
 
 from tallystick.common.background_tasks import in_background
 from tallystick.server.process.log_setup import LOG, configure_logging
-from tallystick.server.process.supervisor import Part, Supervisor, run_process
+from tallystick.server.process.supervisor import NodeComponent, Supervisor, run_process
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.historical_proofs.jobs import add_wish
@@ -54,10 +54,10 @@ def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[
         database = open_books(config, source)
         server = await server_of(config, source, database)
         follower = Follower(source)
-        parts = [Part("database", _nothing, database.close)]
+        parts = [NodeComponent("database", _nothing, database.close)]
         if follow:
-            parts.append(Part("follower", follower.start, follower.stop))
-        parts.append(Part("server", server.start, server.stop))
+            parts.append(NodeComponent("follower", follower.start, follower.stop))
+        parts.append(NodeComponent("server", server.start, server.stop))
         return Supervisor(parts, _never)
 
     host = f"[{config.api_host}]" if ":" in config.api_host else config.api_host

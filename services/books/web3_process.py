@@ -16,7 +16,7 @@ from tallystick.server.http.middleware import Front
 from tallystick.server.http.version import release
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
-from tallystick.server.process.supervisor import Part, Supervisor, run_process
+from tallystick.server.process.supervisor import NodeComponent, Supervisor, run_process
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api.app import AGAIN, VOICE
@@ -88,8 +88,8 @@ def run_door(
         database = open_books(config, source)
         server = DoorServer(config, source, database, host, port)
         parts = [
-            Part("database", _nothing, database.close),
-            Part("server", server.start, server.stop),
+            NodeComponent("database", _nothing, database.close),
+            NodeComponent("server", server.start, server.stop),
         ]
         return Supervisor(parts, _never)
 

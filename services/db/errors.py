@@ -19,7 +19,7 @@ POOLED: Final = (
     "Alternatively, configure PgBouncer with pool_mode=session for this database and "
     "ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit"
 )
-NO_SUCH_TEXT: Final = "A text value contains an unsupported character, such as NUL."
+UNSUPPORTED_CHARACTER: Final = "A text value contains an unsupported character, such as NUL."
 
 _POSTGRES: Final = {
     "08": UNREACHABLE,
@@ -57,12 +57,12 @@ _SQLITE: Final = {
     "SQLITE_READONLY": "the books database is read-only: check the permissions of the file and its folder",
 }
 
-OVERLAPPED: Final = ("23505", "40001", "40P01")
+WRITE_CONFLICT_STATES: Final = ("23505", "40001", "40P01")
 """SQLSTATEs caused by a concurrent write to the same rows. A retry will succeed."""
 UNWRITABLE: Final = ("22021", "22P05")
 """SQLSTATEs for text that PostgreSQL cannot store, in a query or a write."""
 
-AGAIN: Final = ("08", "40001", "42P01", "42703", "57")
+RETRYABLE_READ_STATES: Final = ("08", "40001", "42P01", "42703", "57")
 """SQLSTATEs after which a read may succeed on another server: a lost connection, a cancelled query,
 or a replica that lacks a new table or column.
 """
@@ -87,7 +87,7 @@ def _is_client_fault(cause: BaseException) -> bool:
     )
 
 
-def sqlite_sentence(error: BaseException) -> str | None:
+def sqlite_error_message(error: BaseException) -> str | None:
     """Return the operator-facing message for a SQLite error, or None if it is not an operational
     error.
     """
@@ -95,7 +95,7 @@ def sqlite_sentence(error: BaseException) -> str | None:
     return next((said for known, said in _SQLITE.items() if name.startswith(known)), None)
 
 
-def postgres_sentence(error: BaseException) -> str | None:
+def postgres_error_message(error: BaseException) -> str | None:
     """Return the operator-facing message for a PostgreSQL error, or None if it is not an
     operational error.
     """

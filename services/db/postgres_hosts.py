@@ -19,9 +19,9 @@ from tallystick.network.wire.errors import OperationalError, present
 from tallystick.services.db.errors import POOLED
 from tallystick.services.db.postgres_options import Options, options_of
 
-BETTER_S: Final = 1.0
+PREFERRED_SERVER_WAIT_S: Final = 1.0
 """How long to wait for a preferred server after an acceptable one has responded."""
-WANTED: Final = "target_session_attrs"
+TARGET_SESSION_ATTRS: Final = "target_session_attrs"
 PREFER_STANDBY: Final = "prefer-standby"
 
 _PRIMARY, _FOLLOWS, _ALONE = "a primary", "a standby", "a standby disconnected from its primary"
@@ -42,7 +42,7 @@ _LATE: Final[set["asyncio.Task[tuple[int, Any]]"]] = set()
 """Connection attempts still in progress after another server was chosen."""
 
 
-def url_of_each(url: str) -> list[str]:
+def split_by_host(url: str) -> list[str]:
     """Split a multi-host URL into one URL per host."""
     scheme, user, hosts, path, query = _parts(url)
     if "," in hosts:
@@ -73,13 +73,13 @@ async def connect(url: str, wanted: str, settings: dict[str, str]) -> Any:
     no suitable server is available.
     """
     options = options_of(url)
-    urls = url_of_each(options.url)
-    named = dict(parse_qsl(_parts(options.url)[-1][1:])).get(WANTED)
+    urls = split_by_host(options.url)
+    named = dict(parse_qsl(_parts(options.url)[-1][1:])).get(TARGET_SESSION_ATTRS)
     if options.application:
         settings = settings | {"application_name": options.application}
     kinds = _KINDS.get(named or (wanted if len(urls) > 1 else "any"))
     if kinds is None:
-        raise OperationalError(f"{WANTED} is {named}, not one of {', '.join(_KINDS)}")
+        raise OperationalError(f"{TARGET_SESSION_ATTRS} is {named}, not one of {', '.join(_KINDS)}")
     trying = {asyncio.create_task(_connect(each, kinds, settings, options)) for each in urls}
     found: list[tuple[int, Any]] = []
     refused: list[BaseException] = []
@@ -94,7 +94,7 @@ async def connect(url: str, wanted: str, settings: dict[str, str]) -> Any:
             if any(rank == 0 for rank, _ in found):
                 break
             if found:
-                end_s = min(end_s, time.monotonic() + BETTER_S)
+                end_s = min(end_s, time.monotonic() + PREFERRED_SERVER_WAIT_S)
         chosen = min(found, key=itemgetter(0))[1] if found else None
     finally:
         for _, connection in found:
@@ -138,7 +138,7 @@ async def _connect(
         raise OperationalError(
             f"the database server does not recognize an option in the connection URL: {refused}"
         ) from None
-    _notice_silence(connection, options)
+    _enable_keepalive(connection, options)
     if kinds == _KINDS["any"]:
         return 0, connection
     try:
@@ -152,7 +152,7 @@ async def _connect(
     return kinds.index(kind), connection
 
 
-def _notice_silence(connection: Any, options: Options) -> None:
+def _enable_keepalive(connection: Any, options: Options) -> None:
     """Enable TCP keepalives and timeouts to detect a dead server. The operating system's default
     would take about 15 minutes.
     """

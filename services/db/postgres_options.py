@@ -17,10 +17,10 @@ from tallystick.network.wire.errors import OperationalError
 
 CONNECT_S: Final = 10.0
 """Default connection timeout, overridden by `connect_timeout`."""
-SILENT_S: Final = 10
+DEAD_SERVER_TIMEOUT_S: Final = 10
 """Default time after which a connection to an unresponsive host is considered lost."""
 
-_AS_IT_IS: Final[Mapping[str, str]] = {
+_IGNORABLE_OPTIONS: Final[Mapping[str, str]] = {
     "channel_binding": "disable|prefer",
     "client_encoding": "auto|utf-?8|unicode",
     "fallback_application_name": ".*",
@@ -35,7 +35,7 @@ _AS_IT_IS: Final[Mapping[str, str]] = {
 """Options that can be ignored, each with a pattern for the values that match the existing
 behavior.
 """
-_NOT_HERE: Final = frozenset(
+_UNSUPPORTED_OPTIONS: Final = frozenset(
     {"hostaddr", "require_auth", "requirepeer", "requiressl", "sslcrldir", "sslkeylogfile"}
 )
 """Options that are not supported with any value."""
@@ -64,15 +64,15 @@ def options_of(url: str) -> Options:
     ours: dict[str, str] = {}
     for part in filter(None, query.split("&")):
         name, value = (unquote_plus(each) for each in f"{part}=".split("=")[:2])
-        if name in _OURS:
+        if name in _HANDLED_OPTIONS:
             ours[name] = value
-        elif name in _NOT_HERE or not re.fullmatch(
-            _AS_IT_IS.get(name, ".*"), value, re.IGNORECASE | re.DOTALL
+        elif name in _UNSUPPORTED_OPTIONS or not re.fullmatch(
+            _IGNORABLE_OPTIONS.get(name, ".*"), value, re.IGNORECASE | re.DOTALL
         ):
             raise OperationalError(
                 f"the database URL option {name}={value} is not supported: remove it"
             )
-        elif name not in _AS_IT_IS:
+        elif name not in _IGNORABLE_OPTIONS:
             left.append(part)
     numbers = {name: _number(name, ours[name]) for name in ours if name != "application_name"}
     return Options(
@@ -81,19 +81,19 @@ def options_of(url: str) -> Options:
         if numbers.get("connect_timeout", 0) > 0
         else CONNECT_S,
         ours.get("application_name", ""),
-        _of_the_socket(numbers),
+        _socket_options(numbers),
     )
 
 
-def _of_the_socket(numbers: Mapping[str, int]) -> dict[int, int]:
+def _socket_options(numbers: Mapping[str, int]) -> dict[int, int]:
     """Convert keepalive options to TCP socket options. As in libpq, 0 selects the system
     default.
     """
     if not hasattr(socket, "TCP_USER_TIMEOUT"):
         return {}
-    found = {socket.TCP_USER_TIMEOUT: numbers.get("tcp_user_timeout", SILENT_S * 1000)}
+    found = {socket.TCP_USER_TIMEOUT: numbers.get("tcp_user_timeout", DEAD_SERVER_TIMEOUT_S * 1000)}
     if numbers.get("keepalives", 1):
-        found[socket.TCP_KEEPIDLE] = numbers.get("keepalives_idle", SILENT_S // 2)
+        found[socket.TCP_KEEPIDLE] = numbers.get("keepalives_idle", DEAD_SERVER_TIMEOUT_S // 2)
         found[socket.TCP_KEEPINTVL] = numbers.get("keepalives_interval", 1)
         found[socket.TCP_KEEPCNT] = numbers.get("keepalives_count", 0)
     return {option: value for option, value in found.items() if value > 0}
@@ -108,7 +108,7 @@ def _number(name: str, value: str) -> int:
         ) from None
 
 
-_OURS: Final = frozenset(
+_HANDLED_OPTIONS: Final = frozenset(
     {
         "application_name",
         "connect_timeout",

@@ -28,7 +28,7 @@ first.
 SUM_MAX: Final = 2**63 - 1
 """Turnover totals saturate at this value, because the asset's supply does not bound them."""
 
-Known = dict[bytes, tuple[int, int]]
+Counterparties = dict[bytes, tuple[int, int]]
 """Maps each counterparty to the times of the first and last payment, with the most recent
 counterparty last.
 """
@@ -59,7 +59,7 @@ class Sent(Struct, array_like=True, frozen=True, gc=False):
     """Whether the amount was at or just below the per-payment limit."""
 
 
-class Past(Struct, array_like=True, gc=False):
+class AccountActivity(Struct, array_like=True, gc=False):
     """The payment history of one account in one asset."""
 
     first_ms: int
@@ -71,10 +71,10 @@ class Past(Struct, array_like=True, gc=False):
     hours: dict[int, Bucket] = field(default_factory=dict)
     days: dict[int, Bucket] = field(default_factory=dict)
     sent: list[Sent] = field(default_factory=list)
-    payees: Known = field(default_factory=dict)
-    payers: Known = field(default_factory=dict)
+    payees: Counterparties = field(default_factory=dict)
+    payers: Counterparties = field(default_factory=dict)
 
-    def copy(self) -> "Past":
+    def copy(self) -> "AccountActivity":
         """Return a copy that can be modified independently."""
         return replace(
             self,
@@ -113,7 +113,7 @@ class Past(Struct, array_like=True, gc=False):
             del self.sent[0]
 
 
-def meet(known: Known, account: bytes, time_ms: int) -> bool:
+def record_counterparty(known: Counterparties, account: bytes, time_ms: int) -> bool:
     """Record a payment with a counterparty, and return whether the counterparty is new."""
     before = known.pop(account, None)
     known[account] = (time_ms if before is None else before[0], time_ms)
@@ -122,7 +122,7 @@ def meet(known: Known, account: bytes, time_ms: int) -> bool:
     return before is None
 
 
-def met_since(known: Known, since_ms: int) -> int:
+def counterparties_since(known: Counterparties, since_ms: int) -> int:
     """Return the number of counterparties that were active after `since_ms`."""
     if known and next(iter(known.values()))[1] > since_ms:  # fast path for a busy account
         return len(known)
@@ -134,7 +134,7 @@ def met_since(known: Known, since_ms: int) -> int:
     return met
 
 
-def new_since(known: Known, since_ms: int, first_seen_ms: int) -> int:
+def new_counterparties_since(known: Counterparties, since_ms: int, first_seen_ms: int) -> int:
     """Return the number of counterparties first seen after `since_ms`. `first_seen_ms` is when the
     account itself was first seen.
     """

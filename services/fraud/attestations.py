@@ -16,13 +16,13 @@ from tallystick.network.wire.ids import AccountId, TxDigest
 from tallystick.network.wire.transactions import Subject
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.tables import id_end
-from tallystick.services.fraud.payment_record import Seen
-from tallystick.services.fraud.scorer import Scored
+from tallystick.services.fraud.payment_record import ObservedPayment
+from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.wallet.core.approvals import Signer, signed_by
 from tallystick.wallet.core.hold_builder import attest
 from tallystick.wallet.core.tx_builder import Terms
 
-LASTS_MS: Final = 300_000
+SCORE_VALIDITY_MS: Final = 300_000
 """How long a score is valid. A short lifetime prevents obtaining a score in the morning for a
 payment made at night.
 """
@@ -30,14 +30,14 @@ REMEMBERED_MAX: Final = 50_000
 """Maximum number of recent attestations that are cached."""
 
 
-class _Said(Struct, gc=False):
+class _CachedAttestation(Struct, gc=False):
     digest: TxDigest
     raw: bytes
     until_ms: int
-    scored: Scored
+    scored: ScoredPayment
 
 
-class Statements:
+class ScoreAttester:
     """Signs and caches score attestations with the fraud service's account and key."""
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
@@ -46,11 +46,11 @@ class Statements:
         self._terms = Terms.of(genesis)
         self._account = account
         self._signer = signer
-        self._said: OrderedDict[tuple[bytes, int], _Said] = OrderedDict()
+        self._said: OrderedDict[tuple[bytes, int], _CachedAttestation] = OrderedDict()
         """Cached attestations by payer and digest suffix, because the books database stores only
         the suffix.
         """
-        self.lasts_ms = min(LASTS_MS, self._terms.max_validity_ms // 2)
+        self.lasts_ms = min(SCORE_VALIDITY_MS, self._terms.max_validity_ms // 2)
 
     def said(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
         """Return the cached attestation for a payment, or None if there is no valid one."""
@@ -61,14 +61,14 @@ class Statements:
         # reject it.
         return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
 
-    def signed(self, payment: Seen) -> Scored | None:
+    def signed(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Return the score that was signed for a payment that has now been ordered, if it is still
         cached.
         """
         found = self._said.get((payment.payer, payment.digest_end))
         return None if found is None or found.until_ms < payment.time_ms else found.scored
 
-    def say(self, payment: TxDigest, scored: Scored) -> bytes:
+    def say(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
         """Sign and return a score attestation. Its validity starts at the scored payment's time, so
         the local clock is irrelevant.
         """
@@ -84,7 +84,7 @@ class Statements:
         )
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
         key = scored.payment.payer, id_end(payment)
-        self._said[key] = _Said(payment, raw, draft.valid_until_ms, scored)
+        self._said[key] = _CachedAttestation(payment, raw, draft.valid_until_ms, scored)
         if len(self._said) > REMEMBERED_MAX:
             self._said.popitem(last=False)
         return raw

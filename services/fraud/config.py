@@ -74,7 +74,7 @@ class FraudConfig:
 
 
 _SETTINGS: Final = tuple(each.name for each in fields(FraudConfig))
-_WANTS: Final = {
+_TYPE_HINTS: Final = {
     "listen": 'must be a string such as "127.0.0.1:7692"',
     "notice_from": "must be an integer percentage from 1 to 100, such as 75",
 }
@@ -82,13 +82,13 @@ _WANTS: Final = {
 
 def load_config(path: Path) -> FraudConfig:
     """Load and validate fraud.toml. Raise `OperationalError` listing every problem found."""
-    document = _plain(document_in(path))
+    document = _normalize(document_in(path))
     people = document.get("people")
     if below := [each for each in _SETTINGS if isinstance(people, dict) and each in people]:
         raise OperationalError(
             f"{path}: {', '.join(below)}: move these settings above the [people] section"
         )
-    return settings_from(document, path, FraudConfig, _wrong, _WANTS)
+    return settings_from(document, path, FraudConfig, _validation_errors, _TYPE_HINTS)
 
 
 def open_ledger(config: FraudConfig) -> Books:
@@ -108,7 +108,7 @@ def open_ledger(config: FraudConfig) -> Books:
     return Books(open_books(settings, config.books), genesis)
 
 
-def _plain(document: dict[str, Any]) -> dict[str, Any]:
+def _normalize(document: dict[str, Any]) -> dict[str, Any]:
     """Normalize values that have several accepted spellings: "75 %" as in limits.toml, and hex with
     a 0x prefix or in upper case.
     """
@@ -126,7 +126,7 @@ def _plain(document: dict[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _wrong(config: FraudConfig) -> list[str]:
+def _validation_errors(config: FraudConfig) -> list[str]:
     """Return the configuration errors that type checking cannot detect."""
     faults = [
         f"people: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting with 02 or 03"

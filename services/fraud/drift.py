@@ -16,24 +16,24 @@ from msgspec.structs import astuple
 from tallystick.services.books.store.fraud_tables import Drifted
 from tallystick.services.fraud.features import NAMES, Features
 
-LAST: Final = 2_000
+DRIFT_SAMPLE_SIZE: Final = 2_000
 """Number of recent payments that are compared with the training data."""
-LAST_MIN: Final = 1_000
+DRIFT_SAMPLE_MIN: Final = 1_000
 """Minimum sample size for reporting drift. With fewer payments, one shop's busy morning would look
 like drift.
 """
-ODD: Final = 5_000
+ANOMALOUS_SCORE: Final = 5_000
 """Score from which a payment is considered anomalous. One in a hundred legitimate payments reaches
 it.
 """
-ODD_PER_MILLE_MAX: Final = 50
+ANOMALOUS_PER_MILLE_MAX: Final = 50
 """Score drift threshold: five times the expected share of anomalous payments."""
 INDEX_MAX: Final = 100
 """Feature drift threshold for the population stability index, in hundredths. The usual value of 25
 is meant for comparing whole months; a sample this small would reach it on every payday.
 """
 
-WATCHED: Final = {
+MONITORED_FEATURES: Final = {
     "sent_hour": "payments per payer per hour",
     "sent_day": "payments per payer per day",
     "refused_day": "rejected payments per payer per day",
@@ -55,7 +55,7 @@ _SHARE_MIN: Final = 0.002
 """Substitute for the share of an empty bin, to avoid taking the logarithm of zero."""
 
 
-class Shares(Struct, frozen=True, array_like=True):
+class FeatureHistogram(Struct, frozen=True, array_like=True):
     """Histogram of one feature."""
 
     edges: tuple[int, ...]
@@ -65,56 +65,58 @@ class Shares(Struct, frozen=True, array_like=True):
     counts: tuple[int, ...]
 
 
-Spread = dict[str, Shares]
+FeatureDistributions = dict[str, FeatureHistogram]
 
 
-def spread_of(rows: Sequence[Features]) -> Spread:
+def feature_distributions(rows: Sequence[Features]) -> FeatureDistributions:
     """Return a histogram of each monitored feature. `rows` must not be empty."""
     found = {}
     for name, values in _columns(rows).items():
         ranked = np.sort(values)
         edges = tuple(sorted({int(ranked[len(ranked) * part // 100]) for part in _PARTS}))
-        found[name] = Shares(edges, _counted(values, edges))
+        found[name] = FeatureHistogram(edges, _counted(values, edges))
     return found
 
 
-def drifted(spread: Spread, rows: Sequence[Features]) -> tuple[Drifted, ...]:
+def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[Drifted, ...]:
     """Return the features whose distribution in `rows` has drifted from `spread`, largest drift
     first.
     """
-    if not spread or len(rows) < LAST_MIN:
+    if not spread or len(rows) < DRIFT_SAMPLE_MIN:
         return ()
     columns = _columns(rows)
     found = [
-        Drifted(name, WATCHED[name], _index(then.counts, _counted(columns[name], then.edges)))
+        Drifted(
+            name, MONITORED_FEATURES[name], _index(then.counts, _counted(columns[name], then.edges))
+        )
         for name, then in spread.items()
         if name in columns
     ]
     return tuple(sorted((each for each in found if each.index > INDEX_MAX), key=lambda each: -each.index))  # fmt: skip
 
 
-class Odd:
+class AnomalyRate:
     """Tracks the share of recent payments that a model scores as anomalous."""
 
     def __init__(self) -> None:
-        self._last: deque[bool] = deque(maxlen=LAST)
+        self._last: deque[bool] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
     def __len__(self) -> int:
         return len(self._last)
 
     def see(self, score: int) -> None:
         """Record the score of one payment."""
-        self._last.append(score >= ODD)
+        self._last.append(score >= ANOMALOUS_SCORE)
 
     @property
     def per_mille(self) -> int:
         """Anomalous payments per thousand. About 10 is normal; 0 while the sample is too small."""
-        return sum(self._last) * 1_000 // len(self) if len(self) >= LAST_MIN else 0
+        return sum(self._last) * 1_000 // len(self) if len(self) >= DRIFT_SAMPLE_MIN else 0
 
     @property
     def is_drift(self) -> bool:
         """Whether the share of anomalous payments exceeds the drift threshold."""
-        return self.per_mille > ODD_PER_MILLE_MAX
+        return self.per_mille > ANOMALOUS_PER_MILLE_MAX
 
 
 _Column = np.ndarray[tuple[int], np.dtype[np.int64]]
@@ -122,7 +124,7 @@ _Column = np.ndarray[tuple[int], np.dtype[np.int64]]
 
 def _columns(rows: Sequence[Features]) -> dict[str, _Column]:
     table = np.array([astuple(row) for row in rows], dtype=np.int64)
-    return {name: table[:, NAMES.index(name)] for name in WATCHED}
+    return {name: table[:, NAMES.index(name)] for name in MONITORED_FEATURES}
 
 
 def _counted(values: _Column, edges: tuple[int, ...]) -> tuple[int, ...]:

@@ -25,7 +25,7 @@ ALERTS: Final = 0.005
 """The fraction of all payments that officers review."""
 
 
-class Figures(Struct, frozen=True):
+class RankingMetrics(Struct, frozen=True):
     """Precision and recall of a ranking, with the underlying counts."""
 
     payments: int
@@ -38,9 +38,11 @@ class Figures(Struct, frozen=True):
     recall: int
 
 
-def figures_of(payments: int, fraud: int, alerts: int, found: int) -> Figures:
+def ranking_metrics(payments: int, fraud: int, alerts: int, found: int) -> RankingMetrics:
     """Compute precision and recall from these counts."""
-    return Figures(payments, fraud, alerts, found, percent(found, alerts), percent(found, fraud))
+    return RankingMetrics(
+        payments, fraud, alerts, found, percent(found, alerts), percent(found, fraud)
+    )
 
 
 def percent(part: int, whole: int) -> int:
@@ -51,11 +53,11 @@ def percent(part: int, whole: int) -> int:
 Rank = Callable[[Sequence[Features]], Sequence[int]]
 """Maps features to an anomaly value for each payment. Only the order of the values matters."""
 
-Mark = tuple[int, int, int]
+RankKey = tuple[int, int, int]
 """A payment's sort key: its ranking value, its amount, and a pseudo-random tie-breaker."""
 
 
-def marks_of(examples: Sequence[Example], rank: Rank) -> list[Mark]:
+def rank_keys(examples: Sequence[Example], rank: Rank) -> list[RankKey]:
     """Return the sort key of each payment. Payments with higher keys are reviewed first."""
     said = rank([each.features for each in examples])
     return [
@@ -64,7 +66,7 @@ def marks_of(examples: Sequence[Example], rank: Rank) -> list[Mark]:
     ]
 
 
-def alerts_among(marks: Sequence[Mark], banks: Iterable[int]) -> list[int]:
+def alerts_among(marks: Sequence[RankKey], banks: Iterable[int]) -> list[int]:
     """Return the indexes of the payments that raise alerts: each bank's highest-ranked payments,
     and at least one per bank.
     """
@@ -78,11 +80,13 @@ def alerts_among(marks: Sequence[Mark], banks: Iterable[int]) -> list[int]:
     ]
 
 
-def judged(examples: Sequence[Example], rank: Rank, view: View = supervisor) -> Figures:
+def evaluate_ranking(
+    examples: Sequence[Example], rank: Rank, view: View = supervisor
+) -> RankingMetrics:
     """Return the precision and recall of a ranking on these examples."""
-    alerts = alerts_among(marks_of(examples, rank), (view(each.payer) for each in examples))
+    alerts = alerts_among(rank_keys(examples, rank), (view(each.payer) for each in examples))
     fraud = sum(each.is_fraud for each in examples)
-    return figures_of(
+    return ranking_metrics(
         len(examples), fraud, len(alerts), sum(examples[at].is_fraud for at in alerts)
     )
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 from zlib import crc32
 
-from tallystick.services.fraud.features import Memory
-from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.training_examples import Example
 
 BANKS: Final = 4
@@ -34,12 +34,12 @@ VIEWS: Final[dict[str, View]] = {"supervisor": supervisor, "one bank of four": o
 
 
 def examples_seen(
-    days: Iterable[Labelled], view: View, is_wanted: Callable[[Labelled], bool]
+    days: Iterable[LabelledPayment], view: View, is_wanted: Callable[[LabelledPayment], bool]
 ) -> Iterator[Example]:
     """Yield an example for each payment that `is_wanted` selects, with features computed from what
     the payer's viewer can see. Other payments only add to the history.
     """
-    memories: defaultdict[int, Memory] = defaultdict(Memory)
+    memories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
     for each in days:
         payment = each.payment
         ours, theirs = view(payment.payer), view(payment.payee)

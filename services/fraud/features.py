@@ -2,7 +2,7 @@
 
 Live scoring, training and replay share this implementation. Its only inputs are payments in ledger
 order and block times, so the same payments always yield the same features, regardless of batching
-or restarts (see `Memory.dump`).
+or restarts (see `PaymentHistory.dump`).
 
 Amounts are compared with the account's own history and limit, never with a fixed sum. Features
 therefore mean the same in every asset, and a model cannot memorize amounts. Deciding what is
@@ -21,13 +21,13 @@ from tallystick.services.fraud.account_profile import (
     DAYS,
     HOUR_MS,
     SUM_MAX,
-    Past,
+    AccountActivity,
     Sent,
-    meet,
-    met_since,
-    new_since,
+    counterparties_since,
+    new_counterparties_since,
+    record_counterparty,
 )
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
 VERSION: Final = 1
 """Version of the feature set. A model can be used only with the version that it was trained on."""
@@ -36,9 +36,9 @@ UNKNOWN: Final = -1
 """Feature value used when there is no history to compare with."""
 PERCENT_MAX: Final = 100_000
 """Cap on percentage features: a ratio of 1,000 or more."""
-FORGOTTEN_MS: Final = 93 * DAY_MS
+HISTORY_EXPIRY_MS: Final = 93 * DAY_MS
 """An account that has been inactive for this long is treated as new."""
-PASTS_MAX: Final = 2_000_000
+HISTORIES_MAX: Final = 2_000_000
 """Maximum number of (account, asset) histories in memory. The longest inactive is evicted first."""
 JUST_BELOW_PERCENT: Final = 90
 """A payment of at least this percentage of the limit counts as "just below" the limit."""
@@ -100,20 +100,20 @@ class Features(Struct, frozen=True, array_like=True, gc=False):
 NAMES: Final = Features.__struct_fields__
 
 
-class Memory:
+class PaymentHistory:
     """The payment history of all accounts, up to one ledger position."""
 
     def __init__(self) -> None:
         self.position = -1
         """Position of the last recorded payment."""
         self.time_ms = 0
-        self._pasts: OrderedDict[bytes, Past] = OrderedDict()
+        self._pasts: OrderedDict[bytes, AccountActivity] = OrderedDict()
         """Histories by account and asset, with the most recently active last."""
 
     def __len__(self) -> int:
         return len(self._pasts)
 
-    def features(self, payment: Seen) -> Features:
+    def features(self, payment: ObservedPayment) -> Features:
         """Compute a payment's features from the history recorded so far. The payment does not have
         to be ordered yet.
         """
@@ -127,7 +127,7 @@ class Memory:
         payee = self._past(payment.payee, payment)
         return _compare(payment, payer, payee)
 
-    def take(self, payment: Seen) -> None:
+    def take(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
         invariant(
             payment.position > self.position,
@@ -138,29 +138,29 @@ class Memory:
         self.position, self.time_ms = payment.position, payment.time_ms
         payer = self._touched(payment.payer, payment)
         if payment.went.is_new:
-            _take_order(payment, payer)
+            _record_attempt(payment, payer)
         if payment.went.moves_money:  # otherwise the payee may not even exist
-            _take_money(payment, payer, self._touched(payment.payee, payment))
+            _record_transfer(payment, payer, self._touched(payment.payee, payment))
         self._forget()
 
-    def part(self, payment: Seen) -> "Memory":
+    def part(self, payment: ObservedPayment) -> "PaymentHistory":
         """Return a copy of the payer's history, to which payments can be added without affecting
         this object.
         """
-        found = Memory()
+        found = PaymentHistory()
         found.position, found.time_ms = self.position, self.time_ms
         past = self._past(payment.payer, payment)
         if past is not None:
             found._pasts[_key(payment.payer, payment)] = past.copy()
         return found
 
-    def features_after(self, part: "Memory", payment: Seen) -> Features:
+    def features_after(self, part: "PaymentHistory", payment: ObservedPayment) -> Features:
         """Compute features like `features`, but take the payer's history from `part`."""
         return _compare(
             payment, part._past(payment.payer, payment), self._past(payment.payee, payment)
         )
 
-    def forget_payee(self, payment: Seen) -> None:
+    def forget_payee(self, payment: ObservedPayment) -> None:
         """Drop the payee's history, so that a copy made by `part` holds only the payer."""
         if payment.payee != payment.payer:
             self._pasts.pop(_key(payment.payee, payment), None)
@@ -170,7 +170,7 @@ class Memory:
         return _ENCODER.encode(_Dump(VERSION, self.position, self.time_ms, dict(self._pasts)))
 
     @classmethod
-    def restored(cls, dumped: bytes) -> "Memory":
+    def restored(cls, dumped: bytes) -> "PaymentHistory":
         """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or has
         another feature version; the caller must then reread the ledger.
         """
@@ -188,12 +188,14 @@ class Memory:
         memory._pasts = OrderedDict(dump.pasts)
         return memory
 
-    def _past(self, account: bytes, payment: Seen) -> Past | None:
+    def _past(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
         found = self._pasts.get(_key(account, payment))
-        return None if found is None or payment.time_ms - found.last_ms > FORGOTTEN_MS else found
+        return (
+            None if found is None or payment.time_ms - found.last_ms > HISTORY_EXPIRY_MS else found
+        )
 
-    def _touched(self, account: bytes, payment: Seen) -> Past:
-        past = self._past(account, payment) or Past(payment.time_ms, payment.time_ms)
+    def _touched(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
+        past = self._past(account, payment) or AccountActivity(payment.time_ms, payment.time_ms)
         past.last_ms = payment.time_ms
         key = _key(account, payment)
         self._pasts[key] = past
@@ -201,16 +203,16 @@ class Memory:
         return past
 
     def _forget(self) -> None:
-        """Evict histories that have expired or that exceed `PASTS_MAX`."""
+        """Evict histories that have expired or that exceed `HISTORIES_MAX`."""
         while True:
             key = next(iter(self._pasts))
-            is_old = self.time_ms - self._pasts[key].last_ms > FORGOTTEN_MS
-            if not is_old and len(self._pasts) <= PASTS_MAX:
+            is_old = self.time_ms - self._pasts[key].last_ms > HISTORY_EXPIRY_MS
+            if not is_old and len(self._pasts) <= HISTORIES_MAX:
                 return
             del self._pasts[key]
 
 
-def _key(account: bytes, payment: Seen) -> bytes:
+def _key(account: bytes, payment: ObservedPayment) -> bytes:
     return account + payment.asset.encode()
 
 
@@ -218,23 +220,23 @@ class _Dump(Struct, array_like=True):
     version: int
     position: int
     time_ms: int
-    pasts: dict[bytes, Past]
+    pasts: dict[bytes, AccountActivity]
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(_Dump)
 
 
-def _take_order(payment: Seen, payer: Past) -> None:
+def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:
     """Record a payment attempt in the payer's history, whatever its outcome. The payee becomes
     known only if the payment was not rejected.
     """
     hour, day = payer.buckets_at(payment.time_ms)
-    is_refused = payment.went is Went.REFUSED
+    is_refused = payment.went is PaymentResult.REFUSED
     is_new = (
         payment.payee not in payer.payees
         if is_refused
-        else meet(payer.payees, payment.payee, payment.time_ms)
+        else record_counterparty(payer.payees, payment.payee, payment.time_ms)
     )
     for bucket in (hour, day):
         bucket.sent += 1
@@ -246,7 +248,9 @@ def _take_order(payment: Seen, payer: Past) -> None:
     )
 
 
-def _take_money(payment: Seen, payer: Past, payee: Past) -> None:
+def _record_transfer(
+    payment: ObservedPayment, payer: AccountActivity, payee: AccountActivity
+) -> None:
     for bucket in payer.buckets_at(payment.time_ms):
         bucket.moved += 1
         bucket.out_minor = min(bucket.out_minor + payment.amount_minor, SUM_MAX)
@@ -254,14 +258,16 @@ def _take_money(payment: Seen, payer: Past, payee: Past) -> None:
     for bucket in payee.buckets_at(payment.time_ms):
         bucket.in_minor = min(bucket.in_minor + payment.amount_minor, SUM_MAX)
     payee.last_got_ms = payment.time_ms
-    meet(payee.payers, payment.payer, payment.time_ms)
+    record_counterparty(payee.payers, payment.payer, payment.time_ms)
 
 
-_NONE: Final = Past(0, 0)
+_NONE: Final = AccountActivity(0, 0)
 """Empty history for accounts that have never been seen. Must not be modified."""
 
 
-def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
+def _compare(
+    payment: ObservedPayment, payer: AccountActivity | None, payee: AccountActivity | None
+) -> Features:
     now, amount = payment.time_ms, payment.amount_minor
     own, theirs = payer or _NONE, payee or _NONE
     day, month = own.day_before(now), own.month_before(now)
@@ -276,9 +282,9 @@ def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
         sent_day=day.sent,
         sent_usual=month.sent * 100 // known_days if known_days else 0,
         refused_day=day.refused,
-        payees_day=met_since(own.payees, now - DAY_MS),
+        payees_day=counterparties_since(own.payees, now - DAY_MS),
         new_payees_hour=sum(each.is_new_payee for each in last_hour),
-        new_payees_day=new_since(own.payees, now - DAY_MS, own.first_ms),
+        new_payees_day=new_counterparties_since(own.payees, now - DAY_MS, own.first_ms),
         new_payees_month=month.new_payees,
         payee_known_days=UNKNOWN if pair is None else _days(pair[0], now),
         amount_of_usual=_percent(amount * month.moved, month.out_minor),
@@ -288,19 +294,19 @@ def _compare(payment: Seen, payer: Past | None, payee: Past | None) -> Features:
         same_amount_day=sum(each.amount_minor == amount for each in last_day),
         passed_on=_percent(day.out_minor + amount, day.in_minor),
         minutes_since_got=(now - own.last_got_ms) // 60_000 if own.last_got_ms else UNKNOWN,
-        payers_day=met_since(own.payers, now - DAY_MS),
+        payers_day=counterparties_since(own.payers, now - DAY_MS),
         payer_days=_days(own.first_ms, now) if payer else UNKNOWN,
         silent_days=_days(own.last_sent_ms, now) if own.last_sent_ms else UNKNOWN,
-        payee_payers_day=met_since(theirs.payers, now - DAY_MS),
-        payee_new_payers_day=new_since(theirs.payers, now - DAY_MS, theirs.first_ms),
-        payee_payees_day=met_since(theirs.payees, now - DAY_MS),
+        payee_payers_day=counterparties_since(theirs.payers, now - DAY_MS),
+        payee_new_payers_day=new_counterparties_since(theirs.payers, now - DAY_MS, theirs.first_ms),
+        payee_payees_day=counterparties_since(theirs.payees, now - DAY_MS),
         payee_passed_on=_percent(their_day.out_minor, their_day.in_minor),
         payee_days=_days(theirs.first_ms, now) if payee else UNKNOWN,
         comes_back=int(back is not None and back[1] > now - DAY_MS),
     )
 
 
-def _is_just_below(payment: Seen) -> bool:
+def _is_just_below(payment: ObservedPayment) -> bool:
     """Return whether the amount is at or slightly below the per-payment limit."""
     limit, amount = payment.limit_minor, payment.amount_minor
     return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT

@@ -10,7 +10,7 @@ from tallystick.services.books.store.fraud_tables import Health
 
 
 @dataclass(slots=True, eq=False)
-class Progress(Collector):
+class FraudServiceStatus(Collector):
     """The fraud service's readiness, progress and counters."""
 
     waits: str = ""

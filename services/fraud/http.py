@@ -9,17 +9,19 @@ from prometheus_client import CollectorRegistry, generate_latest
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.process.metrics import ProcessMetrics
-from tallystick.services.fraud.health import Progress
-from tallystick.services.fraud.score_requests import Answers
+from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.score_requests import ScoreRequestHandler
 
 REQUEST_BYTES_MAX: Final = 2**20
 _QUESTION: Final = msgspec.msgpack.Decoder(Question)
 
 
-class Door:
+class FraudHttpServer:
     """The fraud service's HTTP server."""
 
-    def __init__(self, progress: Progress, answers: Answers | None, listen: str) -> None:
+    def __init__(
+        self, progress: FraudServiceStatus, answers: ScoreRequestHandler | None, listen: str
+    ) -> None:
         """Create the server. `answers` is None if the service has no signing key."""
         self._progress, self._answers, self._listen = progress, answers, listen
         self._registry = CollectorRegistry()

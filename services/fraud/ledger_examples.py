@@ -19,7 +19,7 @@ from tallystick.services.books.read_snapshot import Books, Look
 from tallystick.services.books.store.fraud_dispositions import has_tables, verdicts
 from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.fraud.account_profile import DAY_MS
-from tallystick.services.fraud.features import Memory
+from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import all_payments
 from tallystick.services.fraud.training_examples import Example
 
@@ -28,27 +28,27 @@ EXAMPLES_MAX: Final = 1_000_000
 """Maximum number of unreviewed payments used; the newest are kept. Reviewed payments are used
 regardless of age.
 """
-SAY_MIN: Final = 200
+BANK_QUOTA_MIN: Final = 200
 """Number of a bank's dispositions that are used even if no other bank has recorded any."""
-_TOGETHER: Final = 5_000
+_BATCH_SIZE: Final = 5_000
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class AlertLabels:
     """The labels of payments that raised alerts, by ledger position."""
 
     is_fraud: dict[int, bool]
     unknown: frozenset[int]
 
 
-def said(look: Look) -> Said:
+def read_alert_labels(look: Look) -> AlertLabels:
     """Return the labels that officers have assigned to payments.
 
     The supervisor's disposition overrides the bank's. If there is no disposition, a flagged payment
     that was denied is labelled fraud, and one that was released is labelled legitimate.
     """
     if not has_tables(look.connection):
-        return Said({}, frozenset())
+        return AlertLabels({}, frozenset())
     notices, waits, ends = NOTICES.c, look.tables.waits.c, look.tables.payments.c
     run = look.connection.execute
     high = {row.position: row.bank for row in run(select(notices.position, notices.bank).where(notices.is_high))}  # fmt: skip
@@ -60,30 +60,30 @@ def said(look: Look) -> Said:
     }  # fmt: skip
     for each in reversed(verdicts(look.connection)):
         words[each.position] = each.house, each.is_fraud
-    counted = _within_their_say(words)
-    return Said(counted, frozenset((high.keys() | words.keys()) - counted.keys()))
+    counted = _limit_per_bank(words)
+    return AlertLabels(counted, frozenset((high.keys() | words.keys()) - counted.keys()))
 
 
-def _within_their_say(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
+def _limit_per_bank(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
     """Keep all of the supervisor's dispositions, and each bank's newest ones up to the combined
-    count of all others (at least `SAY_MIN`).
+    count of all others (at least `BANK_QUOTA_MIN`).
     """
     given, taken, found = Counter(house for house, _ in words.values()), Counter[int](), {}
     for position in sorted(words, reverse=True):
         house, is_fraud = words[position]
         taken[house] += 1
-        if house == SUPERVISOR or taken[house] <= max(SAY_MIN, len(words) - given[house]):
+        if house == SUPERVISOR or taken[house] <= max(BANK_QUOTA_MIN, len(words) - given[house]):
             found[position] = is_fraud
     return found
 
 
 async def examples_in(books: Books) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
-    known, memory = await books.ask(said), Memory()
+    known, memory = await books.ask(read_alert_labels), PaymentHistory()
     judged: list[Example] = []
     others: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     doubtful: set[tuple[bytes, int]] = set()
-    async for payments in all_payments(books, _TOGETHER):
+    async for payments in all_payments(books, _BATCH_SIZE):
         for each in payments:
             if each.went.is_new:
                 is_fraud = known.is_fraud.get(each.position)
@@ -96,7 +96,7 @@ async def examples_in(books: Books) -> list[Example]:
     return sorted((*judged, *ordinary), key=lambda each: each.time_ms)
 
 
-def together(practised: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
+def interleave_examples(practised: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
     """Interleave synthetic and ledger examples over the same time span, so that training holds out
     the last quarter of each set.
     """

@@ -32,7 +32,7 @@ _PEOPLE_CHANGE: Final = (
     "trusted_until"
 )
 
-What = Literal["made", "approved", "back"]
+DecisionKind = Literal["made", "approved", "back"]
 
 
 class Key(Protocol):
@@ -46,7 +46,7 @@ class Key(Protocol):
 class Decision(Struct, frozen=True, forbid_unknown_fields=True):
     """One signed entry in the decision log."""
 
-    what: What
+    what: DecisionKind
     model: str
     """The model that the decision applies to. For a rollback ("back"), the model being
     deactivated.
@@ -64,7 +64,7 @@ class Decision(Struct, frozen=True, forbid_unknown_fields=True):
         return TxDigest(_TAG.hash(msgspec.msgpack.encode(said)))
 
 
-class Standing(Struct, frozen=True):
+class ApprovalState(Struct, frozen=True):
     """The approval state of all models, derived from the decision log."""
 
     authors: Mapping[str, str] = {}
@@ -84,7 +84,9 @@ class Standing(Struct, frozen=True):
         return self.approved[-1] if self.approved else None
 
 
-def standing(models: Path, people: Mapping[str, bytes], trusted: str = "") -> Standing:
+def read_approval_state(
+    models: Path, people: Mapping[str, bytes], trusted: str = ""
+) -> ApprovalState:
     """Verify the decision log and return the current approval state.
 
     `trusted` is the hash of a line up to which signatures are not re-verified, so that staff can
@@ -94,18 +96,18 @@ def standing(models: Path, people: Mapping[str, bytes], trusted: str = "") -> St
         OperationalError: A line has an invalid signature or breaks the approval rules. The message
             identifies the first such line.
     """
-    return Approvals(models, people, trusted).now()
+    return DecisionLogReader(models, people, trusted).now()
 
 
-class Approvals:
+class DecisionLogReader:
     """Reads the decision log incrementally, verifying only the lines added since the last read."""
 
     def __init__(self, models: Path, people: Mapping[str, bytes], trusted: str = "") -> None:
         self._models, self._people, self._trusted = models, people, trusted
         self._read: Sequence[bytes] = ()
-        self._now = Standing()
+        self._now = ApprovalState()
 
-    def now(self) -> Standing:
+    def now(self) -> ApprovalState:
         """Return the current approval state, like `standing`. Also raise `OperationalError` if a
         previously read decision has changed or disappeared.
         """
@@ -123,7 +125,7 @@ class Approvals:
         first_checked = hashes.index(self._trusted) + 1 if self._trusted in hashes else 0
         for at, line in enumerate(lines[known:]):
             where = f"{self._models / FILE}, line {known + at + 1}"
-            now = _after(
+            now = _apply_decision(
                 now, self._decision(line, now.last, at >= first_checked, where), hashes[at]
             )
         self._read, self._now = lines, now
@@ -150,7 +152,7 @@ class Approvals:
         return decision
 
 
-def check_person(people: Mapping[str, bytes], name: str, signer: Key) -> None:
+def check_signer(people: Mapping[str, bytes], name: str, signer: Key) -> None:
     """Raise `OperationalError` unless `signer` has the key that fraud.toml lists for `name`."""
     if people.get(name) != signer.key:
         known = ", ".join(sorted(people)) or "nobody"
@@ -162,31 +164,31 @@ def check_person(people: Mapping[str, bytes], name: str, signer: Key) -> None:
 def decide(
     models: Path,
     people: Mapping[str, bytes],
-    what: What,
+    what: DecisionKind,
     model: str,
     by: str,
     signer: Key,
     trusted: str = "",
-) -> Standing:
+) -> ApprovalState:
     """Sign a decision, append it to the log, and return the new approval state. Raise
     `OperationalError` if `by` is not allowed to make it.
     """
-    check_person(people, by, signer)
-    with _alone(models):
-        before = standing(models, people, trusted)
+    check_signer(people, by, signer)
+    with _exclusive_lock(models):
+        before = read_approval_state(models, people, trusted)
         if what == "back":
             model = before.running or ""
         draft = Decision(what, model, by, before.last)
         signed = Decision(what, model, by, before.last, signer.sign(draft.digest).hex())
         line = msgspec.json.encode(signed)
-        after = _after(before, signed, sha256(line).hexdigest())
+        after = _apply_decision(before, signed, sha256(line).hexdigest())
         # Write atomically: the service may read the file at any time, and a power failure must not
         # truncate it.
         write_output(models / FILE, b"\n".join((*_lines(models / FILE), line, b"")))
         return after
 
 
-def _after(now: Standing, said: Decision, line: str) -> Standing:
+def _apply_decision(now: ApprovalState, said: Decision, line: str) -> ApprovalState:
     authors, approved, shadow = dict(now.authors), now.approved, now.shadow
     if said.what == "made":
         authors.setdefault(said.model, said.by)
@@ -206,7 +208,7 @@ def _after(now: Standing, said: Decision, line: str) -> Standing:
         if not approved or said.model != now.running:
             raise OperationalError("no model is approved, so there is nothing to roll back")
         approved = approved[:-1]
-    return Standing(authors, approved, shadow, line)
+    return ApprovalState(authors, approved, shadow, line)
 
 
 def _lines(path: Path) -> Sequence[bytes]:
@@ -223,7 +225,7 @@ def _lines(path: Path) -> Sequence[bytes]:
 
 
 @contextmanager
-def _alone(models: Path) -> Iterator[None]:
+def _exclusive_lock(models: Path) -> Iterator[None]:
     """Hold an exclusive lock on the decision log."""
     models.mkdir(parents=True, exist_ok=True)
     with (models / ".lock").open("w") as file:

@@ -6,18 +6,18 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from tallystick.services.fraud.evaluation import ALERTS, percent
-from tallystick.services.fraud.models.training import Trained
-from tallystick.services.fraud.scenario_evaluation import MODEL, Line
+from tallystick.services.fraud.models.training import TrainingResult
+from tallystick.services.fraud.scenario_evaluation import MODEL, EvaluationResult
 
-_Rivals = dict[tuple[str, str], dict[str, Line]]
+_Comparisons = dict[tuple[str, str], dict[str, EvaluationResult]]
 """Maps (view, pattern group) to the result of each ranking."""
 
 
-def table_of(lines: Iterable[Line]) -> str:
+def format_results(lines: Iterable[EvaluationResult]) -> str:
     """Return evaluation results as Markdown: a table by payment, a table by fraud case, and a list
     of where another ranking beats the model.
     """
-    rivals: _Rivals = defaultdict(dict)
+    rivals: _Comparisons = defaultdict(dict)
     for line in lines:
         rivals[line.view, line.patterns][line.ranked_by] = line
     names = list(dict.fromkeys(name for each in rivals.values() for name in each))
@@ -40,7 +40,7 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join((first, "|---" * len(head) + "|", *others))
 
 
-def _by_payments(rivals: _Rivals) -> Iterator[Sequence[str]]:
+def _by_payments(rivals: _Comparisons) -> Iterator[Sequence[str]]:
     for (view, group), lines in rivals.items():
         whole = lines[MODEL].figures
         most = min(whole.fraud, whole.alerts)
@@ -49,13 +49,13 @@ def _by_payments(rivals: _Rivals) -> Iterator[Sequence[str]]:
         yield view, group, f"{100 * whole.fraud / whole.payments:.2f} %", best, *each
 
 
-def _by_cases(rivals: _Rivals) -> Iterator[Sequence[str]]:
+def _by_cases(rivals: _Comparisons) -> Iterator[Sequence[str]]:
     for (view, group), lines in rivals.items():
         for row in zip(*(line.caught for line in lines.values()), strict=True):
             yield view, group, row[0].pattern, str(row[0].cases), *(str(one.noticed) for one in row)
 
 
-def _losses(rivals: _Rivals) -> Iterator[str]:
+def _losses(rivals: _Comparisons) -> Iterator[str]:
     """Yield one sentence for each group or pattern in which another ranking detects more fraud than
     the model.
     """
@@ -80,7 +80,9 @@ def _losses(rivals: _Rivals) -> Iterator[str]:
                 )
 
 
-def card_of(trained: Trained, source: str, lines: Sequence[Line]) -> str:
+def format_model_card(
+    trained: TrainingResult, source: str, lines: Sequence[EvaluationResult]
+) -> str:
     """Return the text of the model card, card.md."""
     return f"""\
 # Model card
@@ -102,7 +104,7 @@ Patterns *written blind* were not used either, and their author did not know the
 are the best guide to novel fraud. The supervisor sees all payments. A bank sees payments to and
 from its own accounts, and ranks those that its customers make.
 
-{table_of(lines)}
+{format_results(lines)}
 
 **Limitations.** A high score means that a payment is unusual; it is not proof of fraud. The model
 sees only this network, and nothing of cash, cards or other networks. An account with no history

@@ -10,7 +10,7 @@ from msgspec import Struct
 NO_LIMIT: Final = 0
 
 
-class Went(IntEnum):
+class PaymentResult(IntEnum):
     """A payment's outcome, as it affects the history of the two accounts."""
 
     SETTLED = 1
@@ -27,14 +27,14 @@ class Went(IntEnum):
         """Whether this is the payment's first outcome, rather than the resolution of a pending
         one.
         """
-        return self is not Went.LET_GO
+        return self is not PaymentResult.LET_GO
 
     @property
     def moves_money(self) -> bool:
-        return self in (Went.SETTLED, Went.LET_GO)
+        return self in (PaymentResult.SETTLED, PaymentResult.LET_GO)
 
 
-class Seen(Struct, frozen=True, array_like=True, gc=False):
+class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """One payment outcome on the ledger, as input to the fraud features."""
 
     position: int
@@ -45,7 +45,7 @@ class Seen(Struct, frozen=True, array_like=True, gc=False):
     payee: bytes
     asset: str
     amount_minor: int
-    went: Went
+    went: PaymentResult
     limit_minor: int = NO_LIMIT
     """The payer's per-payment limit at that time (rule R01), or `NO_LIMIT`."""
     bank: int = 0
@@ -56,10 +56,10 @@ class Seen(Struct, frozen=True, array_like=True, gc=False):
     """
 
 
-class Labelled(Struct, frozen=True, gc=False):
+class LabelledPayment(Struct, frozen=True, gc=False):
     """A payment with its fraud label."""
 
-    payment: Seen
+    payment: ObservedPayment
     pattern: str
     """The fraud pattern, or empty if the payment is believed to be legitimate."""
 

@@ -21,13 +21,13 @@ from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Books, Look
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.fraud.payment_record import NO_LIMIT, Seen, Went
+from tallystick.services.fraud.payment_record import NO_LIMIT, ObservedPayment, PaymentResult
 
 BEFORE_ALL: Final = -1
 """The position before the first payment."""
 
 _ISSUE: Final = NUMBER_OF[Issue]
-_STRANGERS: Final = [reason.number for reason in UNAUTHORISED]
+_UNAUTHORISED_REASONS: Final = [reason.number for reason in UNAUTHORISED]
 """Rejection reasons for payments that the payer did not authorize. These are skipped, so that an
 attacker cannot alter another account's history.
 """
@@ -42,10 +42,10 @@ _CAP: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class PaymentBatch:
     """A batch of payments in ledger order."""
 
-    payments: Sequence[Seen]
+    payments: Sequence[ObservedPayment]
     until: int
     """The batch is complete up to this position."""
     as_of: AsOf
@@ -61,7 +61,7 @@ class Read:
         return self.until >= last_of(self.as_of.height)
 
 
-def payments_after(look: Look, position: int, payments_max: int) -> Read:
+def payments_after(look: Look, position: int, payments_max: int) -> PaymentBatch:
     """Return up to `payments_max` payments after `position`."""
     payments, blocks = look.tables.payments, look.tables.blocks
     payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
@@ -81,7 +81,7 @@ def payments_after(look: Look, position: int, payments_max: int) -> Read:
             rows.position <= newest,
             rows.kind != _ISSUE,
             is_known(payments),
-            rows.reason.not_in([*_STRANGERS, _NO_ASSET, _SELF_TRANSFER]),
+            rows.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),
         )
@@ -91,16 +91,20 @@ def payments_after(look: Look, position: int, payments_max: int) -> Read:
     limits = _caps(limits_by_height(look))
     read = []
     for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *names in found:
-        went = _went(status, cause)
+        went = _classify_outcome(status, cause)
         if went is not None:
             limit = limits(place >> INDEX_BITS).get((code, tier), NO_LIMIT)
-            read.append(Seen(place, time_ms, payer_id, payee_id, code, amount, went, limit, *names))
+            read.append(
+                ObservedPayment(
+                    place, time_ms, payer_id, payee_id, code, amount, went, limit, *names
+                )
+            )
     until = newest if len(found) < payments_max else found[-1].position
     changed = look.connection.scalar(select(func.max(look.tables.changes.c.position))) or 0
-    return Read(read, until, look.as_of, limits(look.as_of.height + 1), changed)
+    return PaymentBatch(read, until, look.as_of, limits(look.as_of.height + 1), changed)
 
 
-def news_after(look: Look, position: int, payments_max: int) -> Read | None:
+def poll_payments(look: Look, position: int, payments_max: int) -> PaymentBatch | None:
     """Return the next payments like `payments_after`, or None, at a tenth of the cost, if there is
     no new block.
     """
@@ -108,7 +112,7 @@ def news_after(look: Look, position: int, payments_max: int) -> Read | None:
     return None if is_all else payments_after(look, position, payments_max)
 
 
-async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequence[Seen]]:
+async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequence[ObservedPayment]]:
     """Yield all payments in the books database, in batches of up to `payments_max`."""
     until = BEFORE_ALL
     while True:
@@ -171,12 +175,12 @@ def _caps(
     return caps
 
 
-def _went(status: int, cause: int) -> Went | None:
+def _classify_outcome(status: int, cause: int) -> PaymentResult | None:
     """Classify a payment outcome, or return None if it neither moved funds nor was a new payment
     attempt.
     """
     if cause != Cause.TRANSACTION:
-        return Went.LET_GO if status == Status.SETTLED else None
+        return PaymentResult.LET_GO if status == Status.SETTLED else None
     if status == Status.SETTLED:
-        return Went.SETTLED
-    return Went.WAITS if status in INTERIM else Went.REFUSED
+        return PaymentResult.SETTLED
+    return PaymentResult.WAITS if status in INTERIM else PaymentResult.REFUSED

@@ -2,7 +2,7 @@
 
 The books service lags slightly behind the ledger. Without this module, five simultaneous payments
 would each be scored as the payer's first. A payer's earlier in-flight payments are therefore
-treated as settled. They are kept out of the main `Memory`, which depends only on the ledger.
+treated as settled. They are kept out of the main `PaymentHistory`, which depends only on the ledger.
 """
 
 from collections import OrderedDict
@@ -12,8 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.services.fraud.account_profile import LAST_MAX
-from tallystick.services.fraud.features import Features, Memory
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
 PAYERS_MAX: Final = 20_000
 """Maximum number of payers with in-flight payments. The least recently active payer is evicted
@@ -22,32 +22,32 @@ first.
 
 
 @dataclass(slots=True)
-class _OnTheirWay:
+class _PayerInFlight:
     """The in-flight payments of one payer in one asset."""
 
-    payments: list[Seen] = field(default_factory=list)
+    payments: list[ObservedPayment] = field(default_factory=list)
     """The most recent `LAST_MAX` payments."""
-    part: Memory | None = None
+    part: PaymentHistory | None = None
     """The payer's history including these payments, or None if it must be rebuilt."""
 
 
-class Ahead:
+class InFlightPayments:
     """Payments that nodes have submitted for scoring and that are not yet in the books database."""
 
-    def __init__(self, memory: Memory, lasts_ms: int) -> None:
+    def __init__(self, memory: PaymentHistory, lasts_ms: int) -> None:
         """Create an empty tracker. `lasts_ms` is how long a score is valid; a payment that is not
         ordered within that time is dropped.
         """
         self._memory = memory
         self._lasts_ms = lasts_ms
-        self._payers: OrderedDict[tuple[bytes, str], _OnTheirWay] = OrderedDict()
+        self._payers: OrderedDict[tuple[bytes, str], _PayerInFlight] = OrderedDict()
 
-    def features(self, payment: Seen) -> Features:
+    def features(self, payment: ObservedPayment) -> Features:
         """Return the features of a payment that is not yet ordered, and include it in the features
         of the payer's later payments.
         """
         key = payment.payer, payment.asset
-        his = self._payers.setdefault(key, _OnTheirWay())
+        his = self._payers.setdefault(key, _PayerInFlight())
         self._payers.move_to_end(key)
         if len(self._payers) > PAYERS_MAX:
             self._payers.popitem(last=False)
@@ -72,8 +72,8 @@ class Ahead:
         his.payments = [*his.payments[1 - LAST_MAX :], payment]
         return found
 
-    def ordered(self, payment: Seen) -> None:
-        """Stop tracking a payment that has reached `Memory`, and invalidate the cached history of
+    def ordered(self, payment: ObservedPayment) -> None:
+        """Stop tracking a payment that has reached `PaymentHistory`, and invalidate the cached history of
         both its accounts.
         """
         if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
@@ -86,7 +86,9 @@ class Ahead:
                 del self._payers[key]
 
 
-def _as_if_settled(part: Memory, payment: Seen) -> None:
+def _as_if_settled(part: PaymentHistory, payment: ObservedPayment) -> None:
     time_ms = max(payment.time_ms, part.time_ms)
-    part.take(replace(payment, position=part.position + 1, time_ms=time_ms, went=Went.SETTLED))
+    part.take(
+        replace(payment, position=part.position + 1, time_ms=time_ms, went=PaymentResult.SETTLED)
+    )
     part.forget_payee(payment)  # payee history is never read here and would pile up

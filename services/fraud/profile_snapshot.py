@@ -13,14 +13,14 @@ import structlog
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.scorer import Watch
+from tallystick.services.fraud.scorer import PaymentScorer
 
 _CHECK_BYTES: Final = 32
 
 log = structlog.get_logger("fraud")
 
 
-def save(path: Path, network: bytes, watch: Watch) -> None:
+def save_state(path: Path, network: bytes, watch: PaymentScorer) -> None:
     """Write the state file, and log a warning on failure. `network` is the genesis hash."""
     dumped = watch.dump()
     try:
@@ -32,7 +32,7 @@ def save(path: Path, network: bytes, watch: Watch) -> None:
         )
 
 
-def saved(path: Path, network: bytes, until: int) -> Watch:
+def load_state(path: Path, network: bytes, until: int) -> PaymentScorer:
     """Load the saved scoring state, or return an empty one if the file is unusable. State beyond
     `until`, the last recorded position, is discarded because it would skip payments.
     """
@@ -41,12 +41,12 @@ def saved(path: Path, network: bytes, until: int) -> Watch:
         check, dumped = content[:_CHECK_BYTES], content[_CHECK_BYTES:]
         if sha256(network + dumped).digest() != check:
             raise OperationalError("the state file is corrupt or belongs to another network")
-        found = Watch.restored(dumped)
+        found = PaymentScorer.restored(dumped)
         if found.memory.position > until:
             raise OperationalError("the state file is ahead of the books database")
     except FileNotFoundError:
-        return Watch()
+        return PaymentScorer()
     except (OSError, OperationalError) as error:
         log.warning("the ledger is read from its beginning", file=str(path), why=str(error))
-        return Watch()
+        return PaymentScorer()
     return found

@@ -15,64 +15,64 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.payment_record import Seen
+from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import all_payments
-from tallystick.services.fraud.score_recorder import Stretch, Tally, stretches
-from tallystick.services.fraud.scorer import Watch
+from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, stretches
+from tallystick.services.fraud.scorer import PaymentScorer
 
-Loads = Callable[[bytes], TrainedTrees | None]
+ModelLoader = Callable[[bytes], TrainedTrees | None]
 """Maps a model digest to the trained model, or to None for the online model."""
-_TOGETHER: Final = 1_000
+_BATCH_SIZE: Final = 1_000
 
 
-class Replayed(Struct, frozen=True):
+class FraudReplayResult(Struct, frozen=True):
     """The result of a replay."""
 
     payments: int
     """Number of scores compared."""
     models: int
-    differ: tuple[Stretch, ...]
+    differ: tuple[ScoredRange, ...]
     """The recorded ranges that the replay did not reproduce."""
 
 
-def models_in(folder: Path) -> Loads:
+def models_in(folder: Path) -> ModelLoader:
     """Return a caching loader for the models in `folder`. The loader raises `OperationalError` if a
     model is missing or modified.
     """
     return cache(lambda digest: None if digest == DIGEST else load_model(folder, digest.hex()))
 
 
-async def replay(books: Books, loads: Loads) -> Replayed:
+async def replay(books: Books, loads: ModelLoader) -> FraudReplayResult:
     """Rescore the ledger and compare the result with the recorded digests. If recorded ranges
     overlap, only the first is compared.
     """
-    recorded: list[Stretch] = []
+    recorded: list[ScoredRange] = []
     for each in await books.database.read(stretches):
         if not recorded or each.after >= recorded[-1].until:
             recorded.append(each)
-    again = _Again(recorded, loads)
-    async for payments in all_payments(books, _TOGETHER):
+    again = _Rescorer(recorded, loads)
+    async for payments in all_payments(books, _BATCH_SIZE):
         again.take(payments)
         if not again.open:
             break
     differ = (then for then, now in zip(recorded, again.tallies, strict=True) if then != now.stretch())  # fmt: skip
-    return Replayed(
+    return FraudReplayResult(
         sum(each.payments for each in recorded),
         len({each.model for each in recorded}),
         tuple(differ),
     )
 
 
-class _Again:
+class _Rescorer:
     """Recomputes the digest of each recorded range."""
 
-    def __init__(self, recorded: Sequence[Stretch], loads: Loads) -> None:
-        self.tallies = [Tally(each.after, each.model) for each in recorded]
+    def __init__(self, recorded: Sequence[ScoredRange], loads: ModelLoader) -> None:
+        self.tallies = [ScoreDigest(each.after, each.model) for each in recorded]
         self.open = deque(zip(recorded, self.tallies, strict=True))
         self._loads = loads
-        self._watch = Watch()
+        self._watch = PaymentScorer()
 
-    def take(self, payments: Sequence[Seen]) -> None:
+    def take(self, payments: Sequence[ObservedPayment]) -> None:
         while payments and self.open:
             then, now = self.open[0]
             first, end = (bisect_right(payments, at, key=_position) for at in (then.after, then.until))  # fmt: skip
@@ -86,5 +86,5 @@ class _Again:
                 self.open.popleft()
 
 
-def _position(payment: Seen) -> int:
+def _position(payment: ObservedPayment) -> int:
     return payment.position

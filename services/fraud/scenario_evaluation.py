@@ -17,18 +17,18 @@ from typing import Final
 from msgspec import Struct
 
 from tallystick.services.fraud.evaluation import (
-    Figures,
-    Mark,
     Rank,
+    RankingMetrics,
+    RankKey,
     alerts_among,
-    figures_of,
-    marks_of,
+    rank_keys,
+    ranking_metrics,
 )
 from tallystick.services.fraud.evaluation_views import VIEWS, View, examples_seen
-from tallystick.services.fraud.payment_record import Labelled
-from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, SHOWN, Pattern
+from tallystick.services.fraud.payment_record import LabelledPayment
+from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
-from tallystick.services.fraud.synthetic.isolated_cases import Stage
+from tallystick.services.fraud.synthetic.isolated_cases import EvaluationTown
 from tallystick.services.fraud.training_examples import Example
 
 MODEL: Final = "the model"
@@ -37,7 +37,7 @@ AMOUNT: Final = "the amount"
 TREES: Final = "half-space trees"
 
 GROUPS: Final[dict[str, Mapping[str, Pattern]]] = {
-    "shown in training": SHOWN,
+    "shown in training": TRAINING_PATTERNS,
     "held back": HELD_BACK,
     "written blind": UNSEEN,
 }
@@ -47,7 +47,7 @@ DAYS_A_CASE: Final = 2_400
 ROUNDS_A_PATTERN: Final = 2
 
 
-class Caught(Struct, frozen=True):
+class PatternDetections(Struct, frozen=True):
     """How many cases of one fraud pattern a ranking detected."""
 
     pattern: str
@@ -56,7 +56,7 @@ class Caught(Struct, frozen=True):
     """Number of cases with at least one payment among the alerts."""
 
 
-class Line(Struct, frozen=True):
+class EvaluationResult(Struct, frozen=True):
     """The evaluation result of one ranking, for one view and pattern group."""
 
     view: str
@@ -64,9 +64,9 @@ class Line(Struct, frozen=True):
     patterns: str
     """A key of `GROUPS`."""
     ranked_by: str
-    figures: Figures
+    figures: RankingMetrics
     """Totals over all rounds."""
-    caught: tuple[Caught, ...]
+    caught: tuple[PatternDetections, ...]
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ class _Tally:
 
     def add_round(
         self,
-        usual: tuple[list[Mark], list[int]],
+        usual: tuple[list[RankKey], list[int]],
         cases: Sequence[list[Example]],
         view: View,
         rank: Rank,
@@ -94,7 +94,7 @@ class _Tally:
         fraud = [each for case in cases for each in case]
         case_of = [number for number, case in enumerate(cases) for _ in case]
         alerts = alerts_among(
-            marks + marks_of(fraud, rank), banks + [view(each.payer) for each in fraud]
+            marks + rank_keys(fraud, rank), banks + [view(each.payer) for each in fraud]
         )
         found = [case_of[at - len(marks)] for at in alerts if at >= len(marks)]
         self.payments += len(marks) + len(fraud)
@@ -104,28 +104,33 @@ class _Tally:
         self.cases.update(case[0].pattern for case in cases)
         self.noticed.update(cases[number][0].pattern for number in set(found))
 
-    def line(self, view: str, group: str, ranked_by: str) -> Line:
-        figures = figures_of(self.payments, self.fraud, self.alerts, self.found)
-        caught = (Caught(name, self.cases[name], self.noticed[name]) for name in GROUPS[group])
-        return Line(view, group, ranked_by, figures, tuple(caught))
+    def line(self, view: str, group: str, ranked_by: str) -> EvaluationResult:
+        figures = ranking_metrics(self.payments, self.fraud, self.alerts, self.found)
+        caught = (
+            PatternDetections(name, self.cases[name], self.noticed[name]) for name in GROUPS[group]
+        )
+        return EvaluationResult(view, group, ranked_by, figures, tuple(caught))
 
 
-def tried(
-    towns: Iterable[str], days: int, people: int, rankings_in: Callable[[Stage], Mapping[str, Rank]]
-) -> list[Line]:
+def evaluate_rankings(
+    towns: Iterable[str],
+    days: int,
+    people: int,
+    rankings_in: Callable[[EvaluationTown], Mapping[str, Rank]],
+) -> list[EvaluationResult]:
     """Evaluate the rankings in the named towns, and return one result per view, pattern group and
     ranking.
     """
     tallies: defaultdict[tuple[str, str, str], _Tally] = defaultdict(_Tally)
     at_once = max(1, round(days * people / DAYS_A_CASE))
     for town in towns:
-        stage = Stage(town, days, people)
+        stage = EvaluationTown(town, days, people)
         rankings = rankings_in(stage)
-        played = {group: _played(stage, each, at_once) for group, each in GROUPS.items()}
+        played = {group: _generate_cases(stage, each, at_once) for group, each in GROUPS.items()}
         for who, view in VIEWS.items():
-            life = _judged_life(stage, view)
+            life = _legitimate_examples(stage, view)
             banks = [view(each.payer) for each in life]
-            marks = {by: marks_of(life, rank) for by, rank in rankings.items()}
+            marks = {by: rank_keys(life, rank) for by, rank in rankings.items()}
             for group, ledgers in played.items():
                 cases = [
                     list(examples_seen(each, view, lambda one: one.is_fraud)) for each in ledgers
@@ -137,7 +142,9 @@ def tried(
     return [tally.line(*key) for key, tally in tallies.items()]
 
 
-def _played(stage: Stage, patterns: Mapping[str, Pattern], at_once: int) -> list[list[Labelled]]:
+def _generate_cases(
+    stage: EvaluationTown, patterns: Mapping[str, Pattern], at_once: int
+) -> list[list[LabelledPayment]]:
     """Generate cases from each pattern in turn, each merged with the legitimate payments of its
     accounts.
     """
@@ -148,7 +155,7 @@ def _played(stage: Stage, patterns: Mapping[str, Pattern], at_once: int) -> list
     ]
 
 
-def _judged_life(stage: Stage, view: View) -> list[Example]:
+def _legitimate_examples(stage: EvaluationTown, view: View) -> list[Example]:
     """Return the legitimate payments of the evaluation period."""
     from_ms = stage.judged_from_ms
     return list(examples_seen(stage.life, view, lambda each: each.payment.time_ms >= from_ms))

@@ -17,11 +17,11 @@ from sqlalchemy import Connection, delete, func, insert, select
 from tallystick.services.books.store.fraud_dispositions import has_tables
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
-from tallystick.services.fraud.scorer import Scored
+from tallystick.services.fraud.scorer import ScoredPayment
 
-STRETCH_MAX: Final = 100_000
+SCORED_RANGE_MAX: Final = 100_000
 """Maximum number of payments covered by one digest. This lets a replay narrow a mismatch down to a
 range of positions.
 """
@@ -29,17 +29,17 @@ HOURLY_MAX: Final = 20
 """Maximum number of alerts per payer per hour, not counting held payments. More would give an
 officer no new information.
 """
-_TOGETHER: Final = 500
+_BATCH_SIZE: Final = 500
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
-class SetBack(Exception):
+class RecordedScoresLost(Exception):
     """Raised when the database has lost recorded scores, for example after a restore from backup or
     a failover.
     """
 
 
-class Stretch(Struct, frozen=True):
+class ScoredRange(Struct, frozen=True):
     """The digest of the scores that one model gave to a range of payments; a row of
     `fraud_tables.STRETCHES`.
     """
@@ -51,7 +51,7 @@ class Stretch(Struct, frozen=True):
     digest: bytes
 
 
-class Tally:
+class ScoreDigest:
     """Accumulates a digest of the features and scores from one model, starting after a given
     position.
     """
@@ -62,19 +62,19 @@ class Tally:
         self.payments = 0
         self._digest = sha256()
 
-    def add(self, scores: Iterable[Scored], until: int) -> None:
+    def add(self, scores: Iterable[ScoredPayment], until: int) -> None:
         """Add scores to the digest and advance its end position to `until`."""
         for each in scores:
             self._digest.update(_ENCODER.encode((each.payment.position, each.features, each.score)))
             self.payments += 1
         self.until = until
 
-    def stretch(self) -> Stretch:
+    def stretch(self) -> ScoredRange:
         """Return the range and digest accumulated so far."""
-        return Stretch(self.after, self.until, self.model, self.payments, self._digest.digest())
+        return ScoredRange(self.after, self.until, self.model, self.payments, self._digest.digest())
 
 
-class Record:
+class ResultBuffer:
     """Alerts and score digests that have not yet been written to the database."""
 
     def __init__(self, until: int, high_from: int) -> None:
@@ -83,28 +83,28 @@ class Record:
         """
         self.until = self.written_until = until
         self.notices: list[dict[str, Any]] = []
-        self.stretches: dict[int, Stretch] = {}
-        self._unexplained: list[tuple[Seen, Scored]] = []
+        self.stretches: dict[int, ScoredRange] = {}
+        self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
         self._high_from = high_from
-        self._tally: Tally | None = None
+        self._tally: ScoreDigest | None = None
         self._hour = 0
         self._in_hour = Counter[bytes]()
 
-    def count(self, scores: Sequence[Scored], model: bytes, until: int) -> None:
+    def count(self, scores: Sequence[ScoredPayment], model: bytes, until: int) -> None:
         """Add the scores that `model` gave up to position `until` to the current digest."""
         tally = self._tally
-        if tally is None or tally.model != model or tally.payments >= STRETCH_MAX:
-            tally = self._tally = Tally(self.until, model)
+        if tally is None or tally.model != model or tally.payments >= SCORED_RANGE_MAX:
+            tally = self._tally = ScoreDigest(self.until, model)
         tally.add(scores, until)
         self.until = until
         self.stretches[tally.after] = tally.stretch()
 
-    def notice(self, payment: Seen, scored: Scored) -> bool:
+    def notice(self, payment: ObservedPayment, scored: ScoredPayment) -> bool:
         """Queue an alert if the payment is held or its score is high. Return whether the score is
         high.
         """
         is_high = scored.score >= self._high_from
-        if payment.went is Went.WAITS or (is_high and self._has_room(payment)):
+        if payment.went is PaymentResult.WAITS or (is_high and self._has_room(payment)):
             self._unexplained.append((payment, scored))
         return is_high
 
@@ -131,14 +131,14 @@ class Record:
         """Clear the buffer after a successful `write`."""
         self.notices, self.stretches, self.written_until = [], {}, self.until
 
-    def _has_room(self, payment: Seen) -> bool:
+    def _has_room(self, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
             self._hour, self._in_hour = payment.time_ms // HOUR_MS, Counter()
         self._in_hour[payment.payer] += 1
         return self._in_hour[payment.payer] <= HOURLY_MAX
 
 
-def write(connection: Connection, record: Record, health: Health, now_ms: int) -> None:
+def write(connection: Connection, record: ResultBuffer, health: Health, now_ms: int) -> None:
     """Write the buffered alerts, score digests and health. The write is idempotent, and existing
     alerts are never changed because an officer may have read them.
 
@@ -147,9 +147,9 @@ def write(connection: Connection, record: Record, health: Health, now_ms: int) -
             payments permanently without alerts.
     """
     if recorded_until(connection) < record.written_until:
-        raise SetBack
-    for at in range(0, len(record.notices), _TOGETHER):
-        some = {each["position"]: each for each in record.notices[at : at + _TOGETHER]}
+        raise RecordedScoresLost
+    for at in range(0, len(record.notices), _BATCH_SIZE):
+        some = {each["position"]: each for each in record.notices[at : at + _BATCH_SIZE]}
         known = select(NOTICES.c.position).where(NOTICES.c.position.in_(some))
         for position in connection.scalars(known).all():
             del some[position]
@@ -169,10 +169,10 @@ def recorded_until(connection: Connection) -> int:
     return BEFORE_ALL if found is None else int(found)
 
 
-def stretches(connection: Connection) -> list[Stretch]:
+def stretches(connection: Connection) -> list[ScoredRange]:
     """Return all recorded score digests in ledger order. Their ranges overlap if two services ran
     at the same time.
     """
     if not has_tables(connection):
         return []
-    return [Stretch(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip
+    return [ScoredRange(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip

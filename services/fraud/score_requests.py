@@ -17,18 +17,18 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.tables import id_end
-from tallystick.services.fraud.attestations import Statements
+from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.features import Features
-from tallystick.services.fraud.payment_record import NO_LIMIT, Seen, Went
-from tallystick.services.fraud.payment_source import Payer, Read, payers
-from tallystick.services.fraud.prescored_payments import Ahead
-from tallystick.services.fraud.scorer import Scored, Watch
+from tallystick.services.fraud.payment_record import NO_LIMIT, ObservedPayment, PaymentResult
+from tallystick.services.fraud.payment_source import Payer, PaymentBatch, payers
+from tallystick.services.fraud.prescored_payments import InFlightPayments
+from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 
 ANSWER_S: Final = 0.035
 """Time budget for one request, because nodes wait at most 50 ms. Payments not scored by then get no
 score.
 """
-TOGETHER: Final = 20
+SCORING_BATCH_SIZE: Final = 20
 """Number of payments scored between two deadline checks."""
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
@@ -36,18 +36,18 @@ PAYERS_MAX: Final = 500_000
 log = structlog.get_logger("fraud")
 
 
-class Answers:
+class ScoreRequestHandler:
     """Handles score requests from nodes and returns signed attestations."""
 
-    def __init__(self, books: Books, watch: Watch, statements: Statements) -> None:
+    def __init__(self, books: Books, watch: PaymentScorer, statements: ScoreAttester) -> None:
         self._books, self._watch, self._statements = books, watch, statements
         self._checker = BodyChecker(books.genesis)
-        self._ahead = Ahead(watch.memory, statements.lasts_ms)
+        self._ahead = InFlightPayments(watch.memory, statements.lasts_ms)
         self._payers: dict[bytes, Payer] = {}
         self._caps: Mapping[tuple[str, int], int] = {}
         self._changed = self._time_ms = 0
 
-    def heed(self, read: Read) -> None:
+    def update_from_block(self, read: PaymentBatch) -> None:
         """Update the ledger time and limits from the latest block, and clear the payer cache if
         accounts have changed.
         """
@@ -55,7 +55,7 @@ class Answers:
             self._payers = {}
         self._caps, self._changed, self._time_ms = read.caps, read.changed, read.as_of.time_ms
 
-    def ordered(self, payment: Seen) -> Scored | None:
+    def ordered(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Record that a payment was ordered, and return the score that was signed for it, if
         any.
         """
@@ -75,10 +75,10 @@ class Answers:
         if unknown := {each.account for _, each in payments if each.account not in known}:
             known |= await self._books.ask(payers, unknown)
         found: list[bytes] = []
-        for at in range(0, len(payments), TOGETHER):
+        for at in range(0, len(payments), SCORING_BATCH_SIZE):
             genuine = {
                 checked.digest: each
-                for raw, each in payments[at : at + TOGETHER]
+                for raw, each in payments[at : at + SCORING_BATCH_SIZE]
                 if each.account in known
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
             }
@@ -94,15 +94,15 @@ class Answers:
         now_ms = max(now_ms, self._time_ms, memory.time_ms)
         found: list[bytes] = []
         digests: list[TxDigest] = []
-        compared: list[tuple[Seen, Features]] = []
+        compared: list[tuple[ObservedPayment, Features]] = []
         for digest, each in payments.items():
             if (said := self._statements.said(each.account, digest, now_ms)) is not None:
                 found.append(said)
                 continue
             bank, tier = known[each.account]
-            asked = Seen(
+            asked = ObservedPayment(
                 len(digests), now_ms, each.account, each.creditor, each.asset, each.amount_minor,
-                Went.WAITS, self._caps.get((each.asset, tier), NO_LIMIT), bank, id_end(digest),
+                PaymentResult.WAITS, self._caps.get((each.asset, tier), NO_LIMIT), bank, id_end(digest),
             )  # fmt: skip
             digests.append(digest)  # until it is ordered, its position is this index
             compared.append((asked, self._ahead.features(asked)))

@@ -14,19 +14,19 @@ from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store.fraud_tables import Drifted, Reason
-from tallystick.services.fraud.drift import LAST, Odd, drifted
+from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, drifted
 from tallystick.services.fraud.explanations import reasons_for
-from tallystick.services.fraud.features import Features, Memory
+from tallystick.services.fraud.features import Features, PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST, OnlineTrees
 from tallystick.services.fraud.models.score_scale import Model
-from tallystick.services.fraud.payment_record import Seen
+from tallystick.services.fraud.payment_record import ObservedPayment
 
 
-class Scored(Struct, frozen=True, gc=False):
+class ScoredPayment(Struct, frozen=True, gc=False):
     """A payment with its features, its score, and the model that scored it."""
 
-    payment: Seen
+    payment: ObservedPayment
     features: Features
     score: int
     """The score in basis points."""
@@ -37,13 +37,13 @@ class Scored(Struct, frozen=True, gc=False):
         return reasons_for(self.features, self.model.weights(self.features))
 
 
-class Watch:
+class PaymentScorer:
     """The scoring state for one stream of payments: account history, models and drift
     statistics.
     """
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
-        self.memory = Memory()
+        self.memory = PaymentHistory()
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
         """The online model of each payer bank."""
         self.model = model
@@ -52,8 +52,8 @@ class Watch:
         """The model awaiting approval. It also scores ordered payments, but its scores have no
         effect.
         """
-        self.odd, self.shadow_odd = Odd(), Odd()
-        self._last: deque[Features] = deque(maxlen=LAST)
+        self.odd, self.shadow_odd = AnomalyRate(), AnomalyRate()
+        self._last: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
     @property
     def digest(self) -> bytes:
@@ -63,29 +63,29 @@ class Watch:
     def use(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
         """Switch the active and shadow models, starting with the next payment."""
         before = self.digest
-        self.model, self.shadow, self.shadow_odd = model, shadow, Odd()
+        self.model, self.shadow, self.shadow_odd = model, shadow, AnomalyRate()
         if self.digest != before:
-            self.odd = Odd()
+            self.odd = AnomalyRate()
 
-    def scores(self, compared: Sequence[tuple[Seen, Features]]) -> list[Scored]:
+    def scores(self, compared: Sequence[tuple[ObservedPayment, Features]]) -> list[ScoredPayment]:
         """Score these payments without updating the history. Payments that the online model cannot
         score yet are omitted.
         """
         if self.model is not None:
             marks = self.model.scores([features for _, features in compared])
-            return [Scored(*each, mark, self.model) for each, mark in zip(compared, marks, strict=True)]  # fmt: skip
+            return [ScoredPayment(*each, mark, self.model) for each, mark in zip(compared, marks, strict=True)]  # fmt: skip
         found = []
         for payment, features in compared:
             trees = self.trees[payment.bank]
             if (mark := trees.score(features)) is not None:
-                found.append(Scored(payment, features, mark, trees))
+                found.append(ScoredPayment(payment, features, mark, trees))
         return found
 
-    def take_all(self, payments: Sequence[Seen]) -> list[Scored]:
+    def take_all(self, payments: Sequence[ObservedPayment]) -> list[ScoredPayment]:
         """Process ordered payments and return the scores of the new ones. A payment's own outcome
         never affects its score.
         """
-        compared, found = [], list[Scored]()
+        compared, found = [], list[ScoredPayment]()
         for payment in payments:
             if payment.went.is_new:
                 compared.append((payment, self.memory.features(payment)))
@@ -103,11 +103,11 @@ class Watch:
             self.shadow_odd.see(mark)
         return found
 
-    def take(self, payment: Seen) -> Scored | None:
+    def take(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Process one ordered payment and return its score, or None if it gets none."""
         return next(iter(self.take_all([payment])), None)
 
-    def remember(self, payment: Seen) -> None:
+    def remember(self, payment: ObservedPayment) -> None:
         """Process a payment without scoring it. The resulting history and online model are the same
         as after `take`.
         """
@@ -127,7 +127,7 @@ class Watch:
         return msgspec.msgpack.encode((self.memory.dump(), trees))
 
     @classmethod
-    def restored(cls, dumped: bytes) -> "Watch":
+    def restored(cls, dumped: bytes) -> "PaymentScorer":
         """Deserialize the output of `dump`, with no trained model set. Raise `OperationalError` if
         it is invalid or has another feature version.
         """
@@ -136,6 +136,6 @@ class Watch:
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         found = cls()
-        found.memory = Memory.restored(memory)
+        found.memory = PaymentHistory.restored(memory)
         found.trees.update({bank: OnlineTrees.restored(each) for bank, each in trees.items()})
         return found

@@ -25,16 +25,20 @@ from tallystick.services.books.database import write_once_up
 from tallystick.services.books.projection.table_generations import begin_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.fraud.attestations import Statements
+from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_ledger
-from tallystick.services.fraud.http import Door
-from tallystick.services.fraud.model_approval import Approvals
+from tallystick.services.fraud.http import FraudHttpServer
+from tallystick.services.fraud.model_approval import DecisionLogReader
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.profile_snapshot import save, saved
-from tallystick.services.fraud.score_recorder import Record, SetBack, recorded_until
-from tallystick.services.fraud.score_requests import Answers
-from tallystick.services.fraud.stream_scorer import Stream
+from tallystick.services.fraud.profile_snapshot import load_state, save_state
+from tallystick.services.fraud.score_recorder import (
+    RecordedScoresLost,
+    ResultBuffer,
+    recorded_until,
+)
+from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.core.approvals import Signer
 
 SWITCH_S: Final = 0.001
@@ -45,7 +49,7 @@ GC_THRESHOLDS: Final = (700, 1, 5_000)
 """Garbage collector thresholds for frequent small collections and rare full ones. With a node's
 thresholds, the service would pause for 40 to 130 ms every few seconds.
 """
-HEED_S: Final = 1.0
+APPROVAL_POLL_S: Final = 1.0
 """Polling interval for the model decision log."""
 _LEARNING: Final = "the online model"
 
@@ -60,15 +64,15 @@ def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str],
     sys.setswitchinterval(SWITCH_S)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_until_told(config, signer, ready))
+            runner.run(_run_until_signal(config, signer, ready))
     finally:
         LOG.finish()
     return 0
 
 
-async def _until_told(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> None:  # fmt: skip
+async def _run_until_signal(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> None:  # fmt: skip
     books = open_ledger(config)
-    living = asyncio.create_task(live(config, books, signer, ready))
+    living = asyncio.create_task(serve_fraud(config, books, signer, ready))
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, living.cancel)
     try:
@@ -78,7 +82,7 @@ async def _until_told(config: FraudConfig, signer: Signer | None, ready: Callabl
         await books.database.close()
 
 
-async def live(
+async def serve_fraud(
     config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
 ) -> None:
     """Score payments and serve requests until cancelled, then save the results and state. Raise
@@ -86,38 +90,40 @@ async def live(
     """
     while True:
         try:
-            await _from_the_record(config, books, signer, ready)
-        except* SetBack:
+            await _resume(config, books, signer, ready)
+        except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
 
 
-async def _from_the_record(
+async def _resume(
     config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
     until = await write_once_up(books.database, _begin, books.genesis)
-    watch = saved(config.state, network, until)
+    watch = load_state(config.state, network, until)
     answers = None
     if signer is not None:
-        statements = Statements(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
-        answers = Answers(books, watch, statements)
-    stream = Stream(books, watch, Record(until, config.notice_from * 100), answers)
-    approvals = Approvals(config.models, config.keys, config.trusted_until)
+        statements = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
+        answers = ScoreRequestHandler(books, watch, statements)
+    stream = ScoringStream(books, watch, ResultBuffer(until, config.notice_from * 100), answers)
+    approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)
-    door = Door(stream.progress, answers, config.listen)
+    door = FraudHttpServer(stream.progress, answers, config.listen)
     try:
         await door.start()
         tune_collector(GC_THRESHOLDS)
         ready(door.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.follow())
-            tasks.create_task(_heed(config, approvals, stream))
+            tasks.create_task(_poll_approvals(config, approvals, stream))
     except asyncio.CancelledError:
         await door.stop()
-        with suppress(OperationalError, SetBack):  # the next start will rescore these payments
+        with suppress(
+            OperationalError, RecordedScoresLost
+        ):  # the next start will rescore these payments
             await stream.write()
-            save(config.state, network, watch)
+            save_state(config.state, network, watch)
         raise
     finally:
         await door.stop()
@@ -132,17 +138,19 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
     return recorded_until(connection)
 
 
-async def _heed(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
+async def _poll_approvals(
+    config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream
+) -> None:
     """Poll the decision log and switch models after an approval or a rollback."""
     while True:
-        await asyncio.sleep(HEED_S)
+        await asyncio.sleep(APPROVAL_POLL_S)
         try:
             use_approved(config, approvals, stream)
         except OperationalError as error:
-            _tell_fault(stream, str(error))
+            _report_model_error(stream, str(error))
 
 
-def use_approved(config: FraudConfig, approvals: Approvals, stream: Stream) -> None:
+def use_approved(config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream) -> None:
     """Switch the stream to the currently approved model and shadow model.
 
     If the approved model or a decision has been tampered with, raise `OperationalError`. The
@@ -166,13 +174,13 @@ def use_approved(config: FraudConfig, approvals: Approvals, stream: Stream) -> N
         shadow = loaded(now.shadow)
     except OperationalError as error:
         shadow, fault = None, str(error)
-    _tell_fault(stream, fault)
+    _report_model_error(stream, fault)
     if running is not watch.model or shadow is not watch.shadow:
         watch.use(running, shadow)
         log.info("model", counts=now.running or _LEARNING, shadow=now.shadow)
 
 
-def _tell_fault(stream: Stream, fault: str) -> None:
+def _report_model_error(stream: ScoringStream, fault: str) -> None:
     if fault and fault != stream.progress.models_fault:
         log.error("a model is not used", why=fault)
     stream.progress.models_fault = fault

@@ -18,25 +18,25 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import place_at
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.fraud_tables import TOLD_S, Health
-from tallystick.services.fraud.drift import LAST_MIN
-from tallystick.services.fraud.health import Progress
-from tallystick.services.fraud.payment_record import Seen
-from tallystick.services.fraud.payment_source import news_after
-from tallystick.services.fraud.score_recorder import Record, write
-from tallystick.services.fraud.score_requests import Answers
-from tallystick.services.fraud.scorer import Watch
+from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
+from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.payment_record import ObservedPayment
+from tallystick.services.fraud.payment_source import poll_payments
+from tallystick.services.fraud.score_recorder import ResultBuffer, write
+from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.scorer import PaymentScorer
 
 PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""
 SLICE: Final = 10
 """Number of payments processed before yielding to score requests; about one millisecond of work."""
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 """Polling interval when the books database has no new payments."""
-AGAIN_S: Final = 1.0
+RETRY_DELAY_S: Final = 1.0
 """Retry delay when the books database is unavailable."""
 WRITE_S: Final = 1.0
 """Minimum interval between two database writes."""
-GIVES_WAY: Final = 5
+BACKOFF_FACTOR: Final = 5
 """Back-off factor. After waiting for the CPU, the stream sleeps for this multiple of the wait time,
 or of its work time if that is shorter.
 """
@@ -44,14 +44,18 @@ or of its work time if that is shorter.
 log = structlog.get_logger("fraud")
 
 
-class Stream:
+class ScoringStream:
     """Reads payments from the books database in ledger order and scores them."""
 
     def __init__(
-        self, books: Books, watch: Watch, record: Record, answers: Answers | None = None
+        self,
+        books: Books,
+        watch: PaymentScorer,
+        record: ResultBuffer,
+        answers: ScoreRequestHandler | None = None,
     ) -> None:
         self.watch = watch
-        self.progress = Progress()
+        self.progress = FraudServiceStatus()
         self._books, self._record, self._answers = books, record, answers
         self._until = watch.memory.position
         self._written_s = -math.inf
@@ -70,24 +74,26 @@ class Stream:
                 continue
             self.progress.waits = ""
             if is_all:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
             elif self.progress.is_level:
                 await asyncio.sleep(self._rest_s)
 
     async def read_on(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
-        read = await self._books.ask(news_after, self._until, PAYMENTS_MAX)
+        read = await self._books.ask(poll_payments, self._until, PAYMENTS_MAX)
         if read is None:
             self.progress.is_level = True
             return True
         if self._answers is not None:
-            self._answers.heed(read)
+            self._answers.update_from_block(read)
         began_s, used_s = time.monotonic(), time.process_time()
         for at in range(0, len(read.payments), SLICE):
             self._take(read.payments[at : at + SLICE])
             await asyncio.sleep(0)
         worked_s = time.process_time() - used_s
-        self._rest_s = GIVES_WAY * min(worked_s, max(0.0, time.monotonic() - began_s - worked_s))
+        self._rest_s = BACKOFF_FACTOR * min(
+            worked_s, max(0.0, time.monotonic() - began_s - worked_s)
+        )
         self._until = max(self._until, read.until)
         now = self.progress
         now.height = read.as_of.height if read.is_level else place_at(self._until).height - 1
@@ -106,7 +112,7 @@ class Stream:
         self._record.written()
         self._written_s = time.monotonic()
 
-    def _take(self, payments: Sequence[Seen]) -> None:
+    def _take(self, payments: Sequence[ObservedPayment]) -> None:
         scored_before = bisect_right(payments, self._record.until, key=lambda each: each.position)
         for each in payments[:scored_before]:
             self.watch.remember(each)
@@ -131,7 +137,7 @@ class Stream:
         meantime would use unbounded memory.
         """
         while True:
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_DELAY_S)
             try:
                 return await self.write()
             except (OperationalError, Refused) as error:
@@ -144,7 +150,7 @@ class Stream:
             height=self.progress.height,
             model=watch.digest.hex(),
             is_approved=watch.model is not None,
-            judged=len(watch.odd) if len(watch.odd) >= LAST_MIN else 0,
+            judged=len(watch.odd) if len(watch.odd) >= DRIFT_SAMPLE_MIN else 0,
             odd_per_mille=watch.odd.per_mille,
             is_score_drift=watch.odd.is_drift,
             drifted=watch.drifted(),

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec import Struct
 
-from tallystick.services.fraud.features import Features, Memory
-from tallystick.services.fraud.payment_record import Labelled, Seen
+from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment
 
 
 class Example(Struct, frozen=True, array_like=True):
@@ -27,12 +27,12 @@ class Example(Struct, frozen=True, array_like=True):
 
 
 def examples_of(
-    days: Iterable[Labelled], sees: Callable[[Seen], bool] = lambda _: True
+    days: Iterable[LabelledPayment], sees: Callable[[ObservedPayment], bool] = lambda _: True
 ) -> Iterator[Example]:
     """Yield an example for each payment in ledger order, with the features that the live service
     would compute. `sees` selects the payments visible to the observer.
     """
-    memory = Memory()
+    memory = PaymentHistory()
     for each in days:
         payment = each.payment
         if not sees(payment):

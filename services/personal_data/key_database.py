@@ -20,7 +20,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.db.errors import postgres_sentence, sqlite_sentence, state_of
+from tallystick.services.db.errors import postgres_error_message, sqlite_error_message, state_of
 from tallystick.services.db.network_filesystems import network_file_system
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.services.db.postgres_options import options_of
@@ -152,7 +152,7 @@ class SqliteKeys:
         return self.path.exists() and self.path.stat().st_size > 0
 
     def make(self) -> None:
-        with _worded(sqlite_sentence, self.where):
+        with _worded(sqlite_error_message, self.where):
             try:
                 os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             except FileExistsError:
@@ -171,7 +171,7 @@ class SqliteKeys:
     def _run(self, engine: Engine, work: Callable[[Connection], T]) -> T:
         if not self.exists():  # SQLite would make the file
             raise OperationalError(missing(self.where))
-        with _worded(sqlite_sentence, self.where), engine.begin() as connection:
+        with _worded(sqlite_error_message, self.where), engine.begin() as connection:
             return work(connection)
 
     def scrub(self) -> None:
@@ -180,7 +180,7 @@ class SqliteKeys:
         `secure_delete` alone misses the stale copies that a page keeps of rows moved to another.
         """
         journal = self.path.with_name(self.path.name + "-journal")
-        with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
+        with _worded(sqlite_error_message, self.where), self._reading.connect() as connection:
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM")
             driver.execute("BEGIN EXCLUSIVE")
@@ -207,7 +207,7 @@ class SqliteKeys:
         """A process that can write the file can also scrub it."""
 
     def copy_to(self, path: Path) -> None:
-        with _worded(sqlite_sentence, self.where), self._reading.connect() as connection:
+        with _worded(sqlite_error_message, self.where), self._reading.connect() as connection:
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM INTO ?", [os.fspath(path)])
 
@@ -296,7 +296,7 @@ class PostgresKeys:
             finally:
                 engine.dispose()
 
-        with _worded(sqlite_sentence, str(path)):
+        with _worded(sqlite_error_message, str(path)):
             self._run(copy, "REPEATABLE READ")
 
     def _run(self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED") -> T:
@@ -306,7 +306,7 @@ class PostgresKeys:
                 async with connection.begin():
                     return await connection.run_sync(work)
 
-        with _worded(postgres_sentence, self.where, self._label):
+        with _worded(postgres_error_message, self.where, self._label):
             future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # work on another database, in a loop that goes on meanwhile
                 return await_only(asyncio.wrap_future(future))
@@ -333,7 +333,7 @@ def store_secret(url: str, folder: Path) -> bytes | None:
     path = folder / url.removeprefix("sqlite:///")
     if not path.exists():
         return None
-    with _worded(sqlite_sentence, str(path)), closing(sqlite3.connect(path, BUSY_S)) as store:
+    with _worded(sqlite_error_message, str(path)), closing(sqlite3.connect(path, BUSY_S)) as store:
         exists = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
         row = store.execute(query).fetchone() if exists.fetchone() else None
         return None if row is None else bytes(row[0])

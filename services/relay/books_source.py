@@ -11,22 +11,22 @@ from tallystick.services.books.database import NOT_BEGUN, Database
 from tallystick.services.books.read_snapshot import Books, Look
 from tallystick.services.books.tables import GENERATIONS
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.errors import Misplaced
-from tallystick.services.relay.event_reader import Read, Wanted, events_after
+from tallystick.services.relay.errors import RelayMisconfigured
+from tallystick.services.relay.event_reader import EventBatch, EventFilter, events_after
 
 
 class BooksSource:
     """Reads events from the books database. Implements `relaying.Source`."""
 
-    def __init__(self, database: Database, genesis: Genesis, wanted: Wanted) -> None:
+    def __init__(self, database: Database, genesis: Genesis, wanted: EventFilter) -> None:
         self._database = database
         self._books = Books(database, genesis)
         self._wanted = wanted
         self._is_known = False
 
-    async def after(self, place: Place, payments_max: int) -> Read:
+    async def after(self, place: Place, payments_max: int) -> EventBatch:
         """Return the events after `place`. Raise `OperationalError` if the database is not
-        initialized yet, or `Misplaced` if it belongs to another network.
+        initialized yet, or `RelayMisconfigured` if it belongs to another network.
         """
         await self._know()
         return await self._books.ask(events_after, self._wanted, place, payments_max)
@@ -44,7 +44,7 @@ class BooksSource:
         if network is None:
             raise OperationalError(NOT_BEGUN)
         if network != genesis_hash(self._books.genesis):
-            raise Misplaced(
+            raise RelayMisconfigured(
                 "the books database belongs to a different network than the network.json "
                 "configured in books.toml"
             )

@@ -47,7 +47,7 @@ def connection_options(config: RelayConfig) -> dict[str, Any]:
     return options
 
 
-async def end_client(close: Callable[[], Awaitable[None]]) -> None:
+async def close_kafka_client(close: Callable[[], Awaitable[None]]) -> None:
     """Close an aiokafka client, waiting at most one second. A TLS shutdown can otherwise block for
     30 seconds; the connection still closes by itself.
     """
@@ -78,7 +78,7 @@ def _why(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
-class LastWords(logging.Handler):
+class LastWarningHandler(logging.Handler):
     """Log handler that captures aiokafka's latest warning, which is often the only record of an
     error's cause. It also stops the warning from being logged on every retry.
     """
@@ -94,7 +94,7 @@ class LastWords(logging.Handler):
         self.words = record.getMessage()[:300]
 
 
-_SENTENCES: Final = {
+_ERROR_MESSAGES: Final = {
     errors.TopicAuthorizationFailedError: "access to the topics was denied: the Kafka user needs Write, Describe and Read on "
     "{topic} and {topic}.position",
     errors.TransactionalIdAuthorizationFailed: "access to the transactional id {topic} was denied: the Kafka user needs Write and "
@@ -110,13 +110,13 @@ _SENTENCES: Final = {
 }
 
 
-def sentence_of(error: BaseException, topic: str, said: str) -> str:
+def describe_kafka_error(error: BaseException, topic: str, said: str) -> str:
     """Return a message for the operator that describes a Kafka error. `said` is aiokafka's latest
     warning.
     """
     if isinstance(error, TimeoutError):
         return f"the Kafka request timed out{_more(said)}"
-    for kind, sentence in _SENTENCES.items():
+    for kind, sentence in _ERROR_MESSAGES.items():
         if isinstance(error, kind):
             return f"{sentence.format(topic=topic)}{_more(said)}"
     return f"Kafka error: {error}{_more(said)}"

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.relay.errors import Misplaced
+from tallystick.services.relay.errors import RelayMisconfigured
 
 KEY: Final = b"position"
 """The only key in the position topic, so that compaction keeps just the latest record."""
@@ -42,7 +42,7 @@ class Position(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class TopicState:
     """The state of a topic when a relay takes it over."""
 
     position: Position | None
@@ -51,7 +51,7 @@ class Standing:
 
 
 @dataclass(frozen=True, slots=True)
-class Owner:
+class RelayIdentity:
     """A relay's identity: its topic, network, filter settings and process name."""
 
     topic: str
@@ -72,7 +72,7 @@ class Owner:
             self.relay,
         )
 
-    def beginning(self, found: Standing, height: int | None) -> Position:
+    def beginning(self, found: TopicState, height: int | None) -> Position:
         """Return the position from which to resume. `height` is the operator's starting height for
         a new topic, or None for the first block.
 
@@ -86,13 +86,13 @@ class Owner:
         if last is not None and (last.events == 0 or not found.is_empty):
             return self.at(last.place, last.events)
         if height is None and last is not None:
-            raise Misplaced(
+            raise RelayMisconfigured(
                 f"topic {self.topic} is empty, but {last.events} events were published to it, "
                 f"up to block {last.height}; it must have been deleted. To republish, run the "
                 "relay once with --from 0, or with the height that its consumers need"
             )
         if height is None and not found.is_empty:
-            raise Misplaced(
+            raise RelayMisconfigured(
                 f"topic {self.topic} has events, but {self.topic}.position has no position for "
                 "them. Run the relay once with --from HEIGHT, using the block of the last "
                 "event. Consumers can discard duplicates by event id"
@@ -101,12 +101,12 @@ class Owner:
 
     def _check(self, found: Position) -> None:
         if found.network != self.network:
-            raise Misplaced(
+            raise RelayMisconfigured(
                 f"topic {self.topic} has events from another network ({found.network[:16]}…; "
                 f"this network is {self.network[:16]}…); set a different topic in relay.toml"
             )
         if (found.participant, found.readers) != (self.participant, self.readers):
-            raise Misplaced(
+            raise RelayMisconfigured(
                 f"topic {self.topic} was created for {_words(found)}, but relay.toml specifies "
                 f"{_words(self)}; set a different topic in relay.toml"
             )
@@ -117,11 +117,11 @@ def encode_position(position: Position) -> bytes:
 
 
 def decode_position(value: bytes | None) -> Position:
-    """Decode a position record. Raise `Misplaced` if it was not written by a relay."""
+    """Decode a position record. Raise `RelayMisconfigured` if it was not written by a relay."""
     try:
         return msgspec.json.decode(value or b"", type=Position)
     except msgspec.DecodeError as error:
-        raise Misplaced(
+        raise RelayMisconfigured(
             f"the position topic contains a record that no relay wrote ({error})"
         ) from None
 
@@ -131,6 +131,6 @@ def place_before(height: int) -> Place:
     return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
 
 
-def _words(of: Position | Owner) -> str:
+def _words(of: Position | RelayIdentity) -> str:
     accounts = "all accounts" if of.participant is None else f"accounts of bank {of.participant}"
     return f"{accounts} and readers = {of.readers!r}"

@@ -84,15 +84,15 @@ class RelayConfig:
         return self.tls or any((self.tls_ca, self.tls_certificate, self.tls_key))
 
 
-_WANTS: Final = {"brokers": 'must be a list, such as ["127.0.0.1:9092"]'}
+_TYPE_HINTS: Final = {"brokers": 'must be a list, such as ["127.0.0.1:9092"]'}
 
 
 def load_config(path: Path) -> RelayConfig:
     """Load and validate relay.toml. Raise `OperationalError` listing every problem found."""
-    return settings_from(document_in(path), path, RelayConfig, _wrong, _WANTS)
+    return settings_from(document_in(path), path, RelayConfig, _validation_errors, _TYPE_HINTS)
 
 
-def _wrong(config: RelayConfig) -> list[str]:
+def _validation_errors(config: RelayConfig) -> list[str]:
     """Return the configuration errors that type checking cannot detect."""
     faults = []
     if not config.brokers:

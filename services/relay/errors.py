@@ -3,15 +3,15 @@
 from tallystick.network.wire.errors import OperationalError
 
 
-class Away(OperationalError):
+class KafkaUnavailable(OperationalError):
     """A temporary Kafka failure. The relay reconnects after a short delay."""
 
 
-class Misplaced(OperationalError):
+class RelayMisconfigured(OperationalError):
     """The topic or database does not match the relay's configuration. The operator must resolve the
     mismatch.
     """
 
 
-class Replaced(OperationalError):
+class RelayReplaced(OperationalError):
     """Another relay has taken over the topic, so this one must exit."""

@@ -39,7 +39,7 @@ from tallystick.services.relay.cloud_events import Entry, Event, Finding, Party
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class EventFilter:
     """Selects the accounts and level of detail that a topic publishes."""
 
     participant: int | None
@@ -55,7 +55,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class EventBatch:
     """A batch of events in ledger order."""
 
     events: Sequence[Event]
@@ -77,11 +77,11 @@ class Read:
         return self.until >= self.newest
 
 
-def events_after(look: Look, wanted: Wanted, after: Place, payments_max: int) -> Read:
+def events_after(look: Look, wanted: EventFilter, after: Place, payments_max: int) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
     rows, newest = look.tables.payments.c, last_of(look.as_of.height)
     if newest <= after.position:
-        return Read((), place_at(newest), look.as_of.time_ms, look.as_of)
+        return EventBatch((), place_at(newest), look.as_of.time_ms, look.as_of)
     end = look.connection.execute(
         select(rows.position)
         .where(rows.position > after.position, rows.position <= newest)
@@ -101,7 +101,7 @@ def events_after(look: Look, wanted: Wanted, after: Place, payments_max: int) ->
         found += map(tuple, look.connection.execute(legs).columns(*_COLUMNS))
     found.sort(key=itemgetter(0, 1))
     time_ms = look.as_of.time_ms if end is None else _time_ms(look, place_at(end).height)
-    return Read(_events(look, wanted, found), place_at(until), time_ms, look.as_of)
+    return EventBatch(_events(look, wanted, found), place_at(until), time_ms, look.as_of)
 
 
 def _time_ms(look: Look, height: int) -> int:
@@ -120,7 +120,7 @@ processing time.
 """
 
 
-def _events(look: Look, wanted: Wanted, rows: Sequence[tuple[Any, ...]]) -> list[Event]:
+def _events(look: Look, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]) -> list[Event]:
     numbers = {row[2] for row in rows} | {row[3] for row in rows}
     people = {
         number: Party(party.account.hex(), party.participant, party.bank)

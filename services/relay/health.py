@@ -14,9 +14,9 @@ from prometheus_client.registry import Collector
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.publisher import Progress
+from tallystick.services.relay.publisher import RelayStatus
 
-Reading = tuple[str, str, Callable[[Progress], float]]
+Reading = tuple[str, str, Callable[[RelayStatus], float]]
 
 _GAUGES: Final[tuple[Reading, ...]] = (
     ("relay_publishes", "1 while the relay is publishing, 0 while it is blocked.", lambda of: not of.waits),
@@ -31,10 +31,10 @@ _COUNTERS: Final[tuple[Reading, ...]] = (
 )  # fmt: skip
 
 
-class Meters(Collector):
+class RelayCollector(Collector):
     """Prometheus collector that reports the relay's status."""
 
-    def __init__(self, progress: Progress) -> None:
+    def __init__(self, progress: RelayStatus) -> None:
         self._progress = progress
 
     def collect(self) -> Iterator[Metric]:
@@ -44,11 +44,11 @@ class Meters(Collector):
             yield CounterMetricFamily(f"tallystick_{name}", documentation, read(self._progress))
 
 
-class Door:
+class RelayHttpServer:
     """The relay's HTTP server for health checks and metrics."""
 
     def __init__(
-        self, progress: Progress, listen: str, newest: Callable[[], Awaitable[AsOf]]
+        self, progress: RelayStatus, listen: str, newest: Callable[[], Awaitable[AsOf]]
     ) -> None:
         """Create the server. `listen` is `HOST:PORT`, or empty to disable it. `newest` fetches the
         latest block from the books database, which a blocked relay does not poll.
@@ -57,7 +57,7 @@ class Door:
         self._newest = newest
         self._listen = listen
         self._registry = CollectorRegistry()
-        self._registry.register(Meters(progress))
+        self._registry.register(RelayCollector(progress))
         ProcessMetrics(self._registry)
         self._runner: web.AppRunner | None = None
 
@@ -114,7 +114,7 @@ class Door:
         await self._seen()
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")
 
-    async def _seen(self) -> Progress:
+    async def _seen(self) -> RelayStatus:
         """Return the relay's status, updated with the latest block if the books database is
         reachable.
         """

@@ -25,22 +25,22 @@ from aiokafka.errors import (
 from aiokafka.partitioner import murmur2
 
 from tallystick.services.relay.broker_connection import (
-    LastWords,
+    LastWarningHandler,
+    close_kafka_client,
     connection_options,
-    end_client,
-    sentence_of,
+    describe_kafka_error,
 )
 from tallystick.services.relay.checkpoint import (
     KEY,
     Position,
-    Standing,
+    TopicState,
     decode_position,
     encode_position,
 )
 from tallystick.services.relay.cloud_events import Message
 from tallystick.services.relay.config import RelayConfig
-from tallystick.services.relay.errors import Away, Misplaced, Replaced
-from tallystick.services.relay.topics import have_topics, position_topic
+from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced
+from tallystick.services.relay.topics import ensure_topics, position_topic
 
 BATCH_BYTES: Final = 512 * 1024
 """Maximum size of one partition's records per request. Brokers accept 1 MB by default."""
@@ -62,7 +62,7 @@ FENCED_S: Final = 60.0
 """How long a fenced relay waits for another relay's name to appear in the position topic. None may
 appear, because a broker also fences a relay that was suspended.
 """
-FENCED_LOOK_S: Final = 2.0
+FENCED_POLL_S: Final = 2.0
 """Polling interval while a fenced relay checks for a successor."""
 
 
@@ -83,13 +83,13 @@ class KafkaTopic:
         self._producer: Any = None
         self._partitions = 0
         self._batch_bytes = BATCH_BYTES
-        self._aiokafka = LastWords()
+        self._aiokafka = LastWarningHandler()
 
-    async def open(self) -> Standing:
+    async def open(self) -> TopicState:
         """Take over the topic, fencing earlier relays, and return its current state."""
-        with self._worded():
+        with self._translate_errors():
             async with asyncio.timeout(OPEN_S):
-                await have_topics(self._config, self._options)
+                await ensure_topics(self._config, self._options)
                 self._producer = AIOKafkaProducer(
                     **self._options,
                     transactional_id=self._topic,
@@ -106,14 +106,14 @@ class KafkaTopic:
         unknown, and the caller must reopen the topic.
         """
         try:
-            with self._worded():
+            with self._translate_errors():
                 async with asyncio.timeout(PUBLISH_S):
                     await self._transaction(messages, position)
-        except Away as error:
+        except KafkaUnavailable as error:
             if isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch):
-                await self._see_who_fenced()
+                await self._check_for_successor()
             if isinstance(error.__cause__, MessageSizeTooLargeError | RecordListTooLargeError):
-                self._take_smaller()
+                self._halve_batch_size()
             raise
 
     async def close(self) -> None:
@@ -122,8 +122,8 @@ class KafkaTopic:
         if producer is None:
             return
         producer._closed = True  # `stop` waits for delivery, and the broker may be down for hours
-        await end_client(producer._sender.close)
-        await end_client(producer.client.close)
+        await close_kafka_client(producer._sender.close)
+        await close_kafka_client(producer.client.close)
 
     async def _transaction(self, messages: Sequence[Message], position: Position) -> None:
         producer = self._producer
@@ -164,7 +164,7 @@ class KafkaTopic:
                 batches[-1].append(**content)
         return found
 
-    async def _standing(self) -> Standing:
+    async def _standing(self) -> TopicState:
         """Return the latest committed position and whether the topic has ever contained events."""
         consumer = AIOKafkaConsumer(
             **self._options,
@@ -179,9 +179,9 @@ class KafkaTopic:
             consumer.assign([self._positions])
             value = await self._newest_before(consumer, ends[self._positions])
             position = None if value is None else decode_position(value)
-            return Standing(position, is_empty=not any(ends[each] for each in events))
+            return TopicState(position, is_empty=not any(ends[each] for each in events))
         finally:
-            await end_client(consumer.stop)
+            await close_kafka_client(consumer.stop)
 
     async def _newest_before(self, consumer: Any, end: int) -> bytes | None:
         """Return the latest committed record in the position topic, which may be followed by many
@@ -199,39 +199,41 @@ class KafkaTopic:
             back *= 16
         return value
 
-    async def _see_who_fenced(self) -> None:
-        """Wait up to `FENCED_S` for another relay to write its name, and raise `Replaced` if one
+    async def _check_for_successor(self) -> None:
+        """Wait up to `FENCED_S` for another relay to write its name, and raise `RelayReplaced` if one
         does. Without this wait, two relays could fence each other forever.
         """
         end_s = time.monotonic() + FENCED_S
         while time.monotonic() < end_s:
-            await asyncio.sleep(FENCED_LOOK_S)
-            with self._worded():
+            await asyncio.sleep(FENCED_POLL_S)
+            with self._translate_errors():
                 async with asyncio.timeout(OPEN_S):
                     last = (await self._standing()).position
             if last is not None and last.relay != self._relay:
-                raise Replaced(
+                raise RelayReplaced(
                     f"another relay ({last.relay}) has taken over topic {self._topic}; exiting"
                 )
 
-    def _take_smaller(self) -> None:
+    def _halve_batch_size(self) -> None:
         self._batch_bytes //= 2
         if self._batch_bytes < BATCH_BYTES_MIN:
-            raise Misplaced(
+            raise RelayMisconfigured(
                 f"topic {self._topic} rejects even the smallest batch of events; increase its "
                 "max.message.bytes"
             )
 
     @contextmanager
-    def _worded(self) -> Iterator[None]:
-        """Convert Kafka errors into `Away` with a readable message."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert Kafka errors into `KafkaUnavailable` with a readable message."""
         self._aiokafka.words = ""
         try:
             yield
         except (KafkaError, TimeoutError, OSError, AssertionError) as error:
             # aiokafka raises AssertionError when a background error has left its producer in an
             # unexpected state.
-            raise Away(sentence_of(error, self._topic, self._aiokafka.words)) from error
+            raise KafkaUnavailable(
+                describe_kafka_error(error, self._topic, self._aiokafka.words)
+            ) from error
 
 
 @lru_cache(maxsize=65_536)

@@ -18,16 +18,16 @@ import structlog
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.checkpoint import Owner, Position, Standing
+from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Message, common_headers, message_of
-from tallystick.services.relay.errors import Away, Misplaced
-from tallystick.services.relay.event_reader import Read
+from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured
+from tallystick.services.relay.event_reader import EventBatch
 
 PAYMENTS_MAX: Final = 2_000
 """Maximum number of payments per transaction: at most 4,000 events, or about 4 MB."""
-LOOK_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 """Polling interval when the books database has no new payments."""
-AGAIN_S: Final = 1.0
+RETRY_DELAY_S: Final = 1.0
 """Retry delay when Kafka or the database is unavailable."""
 IDLE_S: Final = 10.0
 """Interval for writing the position when there are no events, so that a restart does not reread
@@ -42,15 +42,15 @@ log = structlog.get_logger("relay")
 class Source(Protocol):
     """Interface for reading events in ledger order."""
 
-    async def after(self, place: Place, payments_max: int) -> Read: ...
+    async def after(self, place: Place, payments_max: int) -> EventBatch: ...
 
 
 class Topic(Protocol):
-    """Interface for publishing events. Methods raise `Away` on a temporary failure, after which the
+    """Interface for publishing events. Methods raise `KafkaUnavailable` on a temporary failure, after which the
     topic is reopened.
     """
 
-    async def open(self) -> Standing: ...
+    async def open(self) -> TopicState: ...
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None: ...
 
@@ -58,7 +58,7 @@ class Topic(Protocol):
 
 
 @dataclass(slots=True)
-class Progress:
+class RelayStatus:
     """The relay's status and counters, for health checks and metrics."""
 
     waits: str = "the relay has not started publishing yet"
@@ -96,14 +96,14 @@ class Relay:
 
     source: Source
     topic: Topic
-    owner: Owner
+    owner: RelayIdentity
     name: str
     """The CloudEvents `source` attribute."""
     begin: int | None = None
     """The starting height for a new topic, or None for the first block."""
-    progress: Progress = field(default_factory=Progress)
-    look_s: float = LOOK_S
-    again_s: float = AGAIN_S
+    progress: RelayStatus = field(default_factory=RelayStatus)
+    look_s: float = POLL_INTERVAL_S
+    again_s: float = RETRY_DELAY_S
     payments_max: int = PAYMENTS_MAX
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop gracefully after the current transaction."""
@@ -111,7 +111,7 @@ class Relay:
 
     async def run(self, once: bool = False) -> None:
         """Publish events until `ending` is set or, with `once`, until all events that existed at
-        the start are published. May raise `Misplaced` or `Replaced`.
+        the start are published. May raise `RelayMisconfigured` or `RelayReplaced`.
         """
         while not self.ending.is_set():
             try:
@@ -121,7 +121,7 @@ class Relay:
                 self.begin = None
                 await self._publish(position, once)
                 return
-            except Away as error:
+            except KafkaUnavailable as error:
                 self.progress.interruptions += 1
                 self._wait(str(error))
             finally:
@@ -153,14 +153,14 @@ class Relay:
         finally:
             reading.cancel()
 
-    async def _read(self, place: Place) -> Read | None:
+    async def _read(self, place: Place) -> EventBatch | None:
         """Return the next batch, retrying until the books database can provide it. Return None if
         the relay is stopping.
         """
         while not self.ending.is_set():
             try:
                 read = await self.source.after(place, self.payments_max)
-            except Misplaced:
+            except RelayMisconfigured:
                 raise
             except (OperationalError, Refused) as error:
                 self._wait(error.detail if isinstance(error, Refused) else str(error))
@@ -186,7 +186,7 @@ class Relay:
         self.progress.events += len(messages)
         self.progress.transactions += 1
 
-    def _note(self, read: Read) -> None:
+    def _note(self, read: EventBatch) -> None:
         """Update the status after a published batch, and log if publishing has resumed."""
         progress = self.progress
         progress.published, progress.published_ms = read.until, read.until_ms

@@ -20,12 +20,12 @@ from tallystick.server.process.supervisor import tune_collector
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.relay.books_source import BooksSource
-from tallystick.services.relay.checkpoint import Owner
+from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import source_of
 from tallystick.services.relay.config import RelayConfig
-from tallystick.services.relay.errors import Replaced
-from tallystick.services.relay.event_reader import Wanted
-from tallystick.services.relay.health import Door
+from tallystick.services.relay.errors import RelayReplaced
+from tallystick.services.relay.event_reader import EventFilter
+from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
 from tallystick.services.relay.publisher import Relay
 from tallystick.wallet.errors import BadFile
@@ -51,12 +51,12 @@ def run_relay(
     configure_logging("relay", config.log_level)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(_live(config, begin, once, ready))
+            return runner.run(_run(config, begin, once, ready))
     finally:
         LOG.finish()
 
 
-async def _live(
+async def _run(
     config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
 ) -> int:
     books = load_books(config.books)
@@ -71,24 +71,24 @@ async def _live(
             f"participant: there is no bank {config.participant}; the network's banks are {known}"
         )
     database = open_books(books, config.books)
-    wanted = Wanted(config.participant, config.readers == "bank")
-    owner = Owner(
+    wanted = EventFilter(config.participant, config.readers == "bank")
+    owner = RelayIdentity(
         config.topic, genesis_hash(genesis).hex(), config.participant, config.readers, _own_name()
     )
     name = source_of(chain_of(genesis_hash(genesis)), books.name)
     source = BooksSource(database, genesis, wanted)
     relay = Relay(source, KafkaTopic(config, owner.relay), owner, name, begin)
-    door = Door(relay.progress, config.listen, source.newest)
+    door = RelayHttpServer(relay.progress, config.listen, source.newest)
     try:
         await door.start()
         tune_collector()
-        return await _until_the_end(relay, once, lambda: ready(door.address))
+        return await _run_until_stopped(relay, once, lambda: ready(door.address))
     finally:
         await door.stop()
         await database.close()
 
 
-async def _until_the_end(relay: Relay, once: bool, ready: Callable[[], None]) -> int:
+async def _run_until_stopped(relay: Relay, once: bool, ready: Callable[[], None]) -> int:
     """Run the relay until it finishes, is replaced or receives a signal, and return the exit code.
     After a signal it has `END_S` to finish its transaction. `ready` is called once the signal
     handlers are installed.
@@ -104,7 +104,7 @@ async def _until_the_end(relay: Relay, once: bool, ready: Callable[[], None]) ->
     ready()
     try:
         await publishing
-    except Replaced as replaced:
+    except RelayReplaced as replaced:
         log.critical("ends", why=str(replaced))
         return EXIT_REPLACED
     except asyncio.CancelledError:

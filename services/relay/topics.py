@@ -5,9 +5,9 @@ from typing import Any, Final
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import TopicAlreadyExistsError, for_code
 
-from tallystick.services.relay.broker_connection import end_client
+from tallystick.services.relay.broker_connection import close_kafka_client
 from tallystick.services.relay.config import RelayConfig
-from tallystick.services.relay.errors import Misplaced
+from tallystick.services.relay.errors import RelayMisconfigured
 
 POSITION_SETTINGS: Final = {"cleanup.policy": "compact", "segment.bytes": "16777216"}
 """Settings for the position topic, in which only the latest record matters. Segments are small
@@ -30,9 +30,9 @@ def position_topic(topic: str) -> str:
     return f"{topic}.position"
 
 
-async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
+async def ensure_topics(config: RelayConfig, options: dict[str, Any]) -> None:
     """Ensure that both topics exist. If one is missing and `create_topics` is off, raise
-    `Misplaced` with the commands that create them.
+    `RelayMisconfigured` with the commands that create them.
     """
     admin = AIOKafkaAdminClient(**options)
     await admin.start()
@@ -40,7 +40,7 @@ async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
         there = set(await admin.list_topics())
         missing = [each for each in _wanted(config) if each.name not in there]
         if missing and not config.create_topics:
-            raise Misplaced(
+            raise RelayMisconfigured(
                 "\n".join(("the relay's topics are missing; create them with:", *commands(config)))
             )
         if missing:
@@ -49,7 +49,7 @@ async def have_topics(config: RelayConfig, options: dict[str, Any]) -> None:
                 if code and for_code(code) is not TopicAlreadyExistsError:
                     raise for_code(code)(name)
     finally:
-        await end_client(admin.close)
+        await close_kafka_client(admin.close)
 
 
 def _wanted(config: RelayConfig) -> list[NewTopic]:

@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, Final
 
 from tallystick.contracts import Account
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.governance_records import RULES_KEY, Limit, limits_in
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
@@ -169,7 +169,7 @@ class Town:
 
     def raise_level(self, level: int = 2) -> None:
         """Order a raise for which all members are ready. From the next block on, limits can be changed (2), and payments wait (3)."""
-        chain, meaning = self.ledger.chain, meaning_of(LEVELS[level])
+        chain, meaning = self.ledger.chain, level_digest(LEVELS[level])
         until_ms = self.now_ms + 60_000
         said = ready_message(chain, 0, level, meaning, until_ms)
         ready = tuple(

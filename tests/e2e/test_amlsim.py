@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.bulk_client import NodeClient, Press, keystore_signer, limits, settle
+from localnet.bulk_client import NodeClient, TransactionFactory, keystore_signer, limits, settle
 from localnet.network import LocalNetwork
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.keys.signers import LocalSigner
@@ -94,7 +94,7 @@ class Ledger:
 
     def __init__(self, network: LocalNetwork, names: list[str]) -> None:
         self.network = network
-        self.press = Press.of(network)
+        self.press = TransactionFactory.of(network)
         self.banks = network.members
         self.bank_of = {name: self.banks[at % len(self.banks)] for at, name in enumerate(names)}
         self.signers = {bank: LocalSigner.generate() for bank in self.banks}

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 import demo
-from localnet.releases import why_not_at_hand
+from localnet.releases import why_release_unavailable
 from tests.more import long
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("engine", ["pbft", long("raft")])
-@pytest.mark.parametrize("name", list(demo.PLAYS))
+@pytest.mark.parametrize("name", list(demo.DEMOS))
 def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
-    if name == "upgrade" and (why := why_not_at_hand()):
+    if name == "upgrade" and (why := why_release_unavailable()):
         pytest.skip(why)
     if (name, engine) == ("upgrade", "raft"):
         pytest.skip("test_releases tells the same story under Raft")

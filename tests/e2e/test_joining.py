@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from localnet.bulk_client import NodeClient, settle
-from localnet.network import OBSERVER, LocalNetwork, Trouble, tail, tallystick
+from localnet.network import OBSERVER, LocalNetwork, ScriptError, tail, tallystick
 from localnet.payers import Town
 from tallystick.network.wire.transactions.codec import decode
 
@@ -68,7 +68,7 @@ async def test_an_observer_joins_from_a_snapshot_and_is_killed_on_the_way(
         assert (data / "join").is_dir(), "it was done before it was killed"
         assert not (data / "ledger").exists()
         await asyncio.to_thread(banks.start, OBSERVER)
-        with pytest.raises(Trouble, match="started and not finished"):
+        with pytest.raises(ScriptError, match="started and not finished"):
             await asyncio.to_thread(banks.wait_ready, OBSERVER)
         banks.running.pop(OBSERVER)
 

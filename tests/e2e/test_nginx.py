@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from localnet.network import Trouble
+from localnet.network import ScriptError
 from servers.nginx import prepare, serve
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
 from tests.security.real_node import RealNetwork
 from tests.unit.cli.test_checkpoints import network
@@ -24,10 +24,10 @@ pytestmark = pytest.mark.campaign
 @contextmanager
 def nginx(folder: Path, below: Path) -> Iterator[str]:
     """Ours alone: its files below `below`, its port free, ended by its own process."""
-    kept, port = Kept(below), free_base_port(1)
+    kept, port = ServerDirectory(below), free_base_port(1)
     try:
         prepare(kept)
-    except Trouble as error:
+    except ScriptError as error:
         pytest.skip(f"no nginx: {error}")
     server = (ROOT / "docs" / "tiles.nginx.conf").read_text()
     server = server.replace("127.0.0.1:8645", f"127.0.0.1:{port}")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import LocalNetwork, Running
+from localnet.network import ChildProcess, LocalNetwork
 
 BANK = "bank-a"
 
@@ -24,12 +24,12 @@ def alone(tmp_path: Path) -> Iterator[LocalNetwork]:
     network.stop()
 
 
-def start_into(network: LocalNetwork, output: int) -> Running:
+def start_into(network: LocalNetwork, output: int) -> ChildProcess:
     """The node's output goes to an open file of ours."""
     config = network.folder_of(BANK) / "node.toml"
     command = [sys.executable, "-m", "tallystick.node", "run", "--config", str(config)]
     process = subprocess.Popen(command, stdout=output, stderr=output, stdin=subprocess.DEVNULL)
-    network.running[BANK] = Running(BANK, process, Path(os.devnull))
+    network.running[BANK] = ChildProcess(BANK, process, Path(os.devnull))
     return network.running[BANK]
 
 

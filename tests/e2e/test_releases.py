@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from localnet.load import Load
-from localnet.network import OBSERVER, Trouble, wait_until
+from localnet.network import OBSERVER, ScriptError, wait_until
 from localnet.releases import AUDITOR, TODAY, MixedNetwork, earlier_release, run
 
 FIRST, LAST = ("bank-a", "bank-b"), ("bank-c", "bank-d")
@@ -31,7 +31,7 @@ def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The last release's interpreter."""
     try:
         return earlier_release(tmp_path_factory.mktemp("releases"))
-    except Trouble as trouble:
+    except ScriptError as trouble:
         pytest.skip(str(trouble))
 
 
@@ -64,7 +64,7 @@ class Story:
         began = time.monotonic()
         away_s = self.network.replace(name, python, READY_S)
         assert self.load.longest_gap_s(began) <= away_s
-        assert self.load.look_after() > 0
+        assert self.load.confirm_settled() > 0
 
     def comes_back(self, members: tuple[str, ...]) -> None:
         """One of these leads, is killed, and catches up with what the others did meanwhile."""

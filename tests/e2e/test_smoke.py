@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.bulk_client import NodeClient, Press, keystore_signer, settle
+from localnet.bulk_client import NodeClient, TransactionFactory, keystore_signer, settle
 from localnet.network import OBSERVER, LocalNetwork, tallystick
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.reason_codes import RejectReason
@@ -98,7 +98,7 @@ async def test_every_node_and_the_observer_come_to_one_state(network: LocalNetwo
 
 
 async def test_the_same_bytes_handed_to_every_node_settle_once(network: LocalNetwork) -> None:
-    press = Press.of(network)
+    press = TransactionFactory.of(network)
     mint, root = keystore_signer(network, "central-bank"), keystore_signer(network, "bank-d")
     payer, receiver = press.root("bank-d"), press.root("bank-c")
     async with NodeClient.to(network, network.members[0], "central-bank") as client:

@@ -17,11 +17,11 @@ from web3 import Web3
 import javascript
 import tallystick.web3
 from servers.kafka import start_broker
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.cursor import Place, place_from
 from tallystick.services.relay.cloud_events import common_headers, message_of
-from tallystick.services.relay.event_reader import Wanted, events_after
+from tallystick.services.relay.event_reader import EventFilter, events_after
 from tallystick.testing import free_base_port
 from tests.books.process import ended, started
 from tests.books.visitor import Visitor
@@ -121,13 +121,13 @@ def webhook_events(scene: Scene, bank: str) -> list[Document]:
 def kafka_events(scene: Scene) -> list[Document]:
     """Return the relay's events: through a real broker in the services stage, else as encoded."""
     if "TALLYSTICK_SERVICES" not in os.environ:
-        wanted, headers = Wanted(None, for_bank=True), common_headers("lifecycle")
+        wanted, headers = EventFilter(None, for_bank=True), common_headers("lifecycle")
         read = scene.run(scene.books.ask(events_after, wanted, Place(0, 0), 100_000))
         return [json.loads(message_of(event, headers).value) for event in read.events]
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # the broker runs as another user
     scene.stack.callback(shutil.rmtree, folder, ignore_errors=True)
-    kept = Kept(folder / "kafka")
+    kept = ServerDirectory(folder / "kafka")
     scene.stack.callback(kept.stop)
     broker = start_broker(kept, free_base_port(3))
     settings = broker.relay_settings(folder, scene.books_config, 'listen = ""', 'readers = "bank"')

@@ -44,20 +44,22 @@ def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
 def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
     """Whoever orders a copy of a payment under keys of his own makes its loss unprovable."""
     patch.setattr(
-        non_inclusion, "sought", lambda account, id_, digest: account + id_ + digest + b"\0"
+        non_inclusion,
+        "lowest_authorized_entry",
+        lambda account, id_, digest: account + id_ + digest + b"\0",
     )
 
 
 @mutant(play(test_closing.test_a_block_hashes_no_more_than_its_share, lab=test_closing.place))
 def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
     """The block after a full minute hashes all of it: every member stops for a third of a second."""
-    begun = replay_protection._Closing.__init__
+    begun = replay_protection._WindowCloser.__init__
 
     def begin(self: Any, *arguments: Any) -> None:
         begun(self, *arguments)
         self._left = 2**31
 
-    patch.setattr(replay_protection._Closing, "__init__", begin)
+    patch.setattr(replay_protection._WindowCloser, "__init__", begin)
 
 
 @mutant(
@@ -80,16 +82,16 @@ def payments_are_pruned() -> None:
 
 
 def pruning_takes(patch: pytest.MonkeyPatch, table: bytes) -> None:
-    honest = pruner.next_piece
+    honest = pruner.next_prunable_range
 
-    def greedy(store: Store, genesis: Genesis, keep_ms: int = 0) -> pruner.Piece | None:
+    def greedy(store: Store, genesis: Genesis, keep_ms: int = 0) -> pruner.PrunableRange | None:
         piece = honest(store, genesis, keep_ms)
         if piece is None:
             return None
         gone = dict.fromkeys(key for key, _ in store.scan(table))
         return replace(piece, steps=[*piece.steps, gone])
 
-    patch.setattr(pruner, "next_piece", greedy)
+    patch.setattr(pruner, "next_prunable_range", greedy)
 
 
 @mutant(payments_are_pruned)

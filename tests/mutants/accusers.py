@@ -58,7 +58,7 @@ def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
         for (_, height, phase), ballots in list(at.ballots.items()):
             earlier = ballots.get(sender)
             if (height, phase) == (vote.height, Phase(vote.phase)) and earlier is not None:
-                equivocation.two_votes(at, sender, earlier, vote)
+                equivocation.report_double_vote(at, sender, earlier, vote)
         honest(at, sender, vote)
 
     patch.setattr(normal_case, "on_vote", on_vote)

@@ -51,7 +51,7 @@ def block_time_waits_for_the_clocks(patch: pytest.MonkeyPatch) -> None:
     def believable_from(
         self: block_time.TimeOfDay, time_ms: int, _parent: int, _final: int, parameters: Parameters
     ) -> int:
-        return block_time.believable_at(time_ms, parameters) - self.ahead_ms
+        return block_time.acceptable_at(time_ms, parameters) - self.ahead_ms
 
     patch.setattr(block_time.TimeOfDay, "believable_from", believable_from)
 

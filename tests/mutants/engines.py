@@ -391,18 +391,18 @@ def a_leader_owes_what_it_never_heard_of(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_refuted_share.test_forged_copies_of_one_payment_do_not_hold_it_up))
 def forged_copies_have_the_banks_turn(patch: pytest.MonkeyPatch) -> None:
     """A copy under a stranger's key is taken before the payment, in one block after the other (P28)."""
-    patch.setattr(pool, "STRANGER", -2)
+    patch.setattr(pool, "UNKNOWN_BANK", -2)
 
 
 @mutant(play(test_state_machine.test_exactly_the_threshold_of_keys_signs))
 def more_signatures_than_needed(patch: pytest.MonkeyPatch) -> None:
     """One signature too many is as good: a copy without it is ordered first, and the original is a duplicate (L5)."""
-    honest = authorization.meets
+    honest = authorization.meets_threshold
 
     def meets(account: Any, witnesses: Any) -> bool:
         return honest(account, witnesses[: account.threshold])
 
-    patch.setattr(state_machine, "meets", meets)
+    patch.setattr(state_machine, "meets_threshold", meets)
 
 
 MODULE_MUTANTS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}

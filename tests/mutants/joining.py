@@ -13,7 +13,7 @@ from tallystick.network.wire.membership import EpochMembers
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BlockOutline, CatchUpMessage
 from tallystick.node.core.sync.snapshot_server import STATE_TABLES, Snapshots
-from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.join import snapshot_import
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.validator_sets import Epochs
@@ -98,14 +98,14 @@ def an_observer_joins_in_chaos() -> None:
 @mutant(an_observer_joins_in_chaos)
 def a_torn_join_is_taken_for_a_whole_one(patch: pytest.MonkeyPatch) -> None:
     """The word that the new ledger is ready is written before its rows: a power cut puts half of it in place."""
-    honest = Aside.open
+    honest = StagingFolder.open
 
-    def begin(self: Aside, *, anew: bool = False) -> WritableStore:
+    def begin(self: StagingFolder, *, anew: bool = False) -> WritableStore:
         made = honest(self, anew=anew)
         self.set_ready()
         return made
 
-    patch.setattr(Aside, "open", begin)
+    patch.setattr(StagingFolder, "open", begin)
 
 
 JOINING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}

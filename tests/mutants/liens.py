@@ -17,7 +17,7 @@ from tests.unit.contracts import test_holds
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
     """A payment waits, the payer gets other keys, and what the old one signed is let go all the same."""
-    patch.setattr(holds, "meets", lambda *_: True)
+    patch.setattr(holds, "meets_threshold", lambda *_: True)
 
 
 @mutant(play(test_holds.test_a_decision_counts_once_and_in_time, lab=test_holds.place))

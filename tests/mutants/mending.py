@@ -12,7 +12,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CatchUpMessage
 from tallystick.node.core.sync.snapshot_server import Snapshots
 from tallystick.node.maintenance.repair import procedure
-from tallystick.node.maintenance.repair.safety_state import Promises, promises_of
+from tallystick.node.maintenance.repair.safety_state import Commitments, recover_commitments
 from tests.mutants.joining import found
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_upkeep
@@ -45,11 +45,11 @@ def promises_come_along() -> None:
 
 
 def repair_forgets(patch: pytest.MonkeyPatch, key: bytes) -> None:
-    def forgetful(*given: Any) -> Promises:
-        kept = promises_of(*given)
-        return Promises({each: row for each, row in kept.rows.items() if each != key})
+    def forgetful(*given: Any) -> Commitments:
+        kept = recover_commitments(*given)
+        return Commitments({each: row for each, row in kept.rows.items() if each != key})
 
-    patch.setattr(procedure, "promises_of", forgetful)
+    patch.setattr(procedure, "recover_commitments", forgetful)
 
 
 def a_disk_is_mended_in_chaos() -> None:

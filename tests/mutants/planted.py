@@ -25,7 +25,7 @@ from tallystick.network.wire.frames import pack
 from tallystick.network.wire.ids import NodeId, View
 from tallystick.network.wire.transactions import Transfer
 from tallystick.node.core import effect_collector, replica
-from tallystick.node.core.effects import Hearsay
+from tallystick.node.core.effects import SendNow
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import Accounts
 from tallystick.node.core.ledger.used_ids import TakenIds
@@ -95,7 +95,7 @@ def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
 @mutant(play(test_rollback_detection.test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar))  # fmt: skip
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     """One liar stops every member that restarts."""
-    patch.setattr(rollback_detection, "is_genuine", lambda *_: True)
+    patch.setattr(rollback_detection, "has_valid_signature", lambda *_: True)
 
 
 # -- durability --------------------------------------------------------------------------------------------------------
@@ -112,7 +112,7 @@ def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
     def promise(
         self: effect_collector.Step, channel: Any, payload: bytes, to: NodeId | None = None
     ) -> None:
-        self.now.append(Hearsay(to, pack(channel, payload)))
+        self.now.append(SendNow(to, pack(channel, payload)))
 
     patch.setattr(effect_collector.Step, "send_after_sync", promise)
 
@@ -393,7 +393,7 @@ def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
 def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
     """An isolated member asks for one tick after the other."""
     patch.setattr(state.PbftState, "reaches_quorum", property(lambda _: True))
-    patch.setattr(view_change, "leave", lambda *_: None)
+    patch.setattr(view_change, "start_view_change", lambda *_: None)
 
 
 # -- the ledger --------------------------------------------------------------------------------------------------------
@@ -403,7 +403,7 @@ def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
 def exactly_once_off(patch: pytest.MonkeyPatch) -> None:
     """What was ordered is ordered again: the same receipt twice, the money twice."""
     patch.setattr(state_machine, "_ordering_fault", lambda *_: None)
-    patch.setattr(block_builder.Proposing, "_orderable", lambda self, bodies, *_: bodies)
+    patch.setattr(block_builder.BlockBuilder, "_orderable", lambda self, bodies, *_: bodies)
     patch.setattr(client_intake, "known_outcome", lambda *_: None)
     patch.setattr(
         Batches,

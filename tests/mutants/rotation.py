@@ -3,7 +3,7 @@
 import pytest
 
 from tallystick.contracts import check_block
-from tallystick.contracts.authorization import meets
+from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.state import BlockInput, StateReader
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -27,7 +27,7 @@ def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
     def strict(state: StateReader, block: BlockInput) -> RejectReason | None:
         for checked in block.transactions:
             payer = state.account(checked.transaction.account)
-            if payer is not None and not meets(payer, checked.transaction.witnesses):
+            if payer is not None and not meets_threshold(payer, checked.transaction.witnesses):
                 return RejectReason.WRONG_KEYS
         return check_block(state, block)
 
@@ -47,7 +47,7 @@ def state_decides_which_bodies_are_taken(patch: pytest.MonkeyPatch) -> None:
     def picky(batches: Batches, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
         def may(body: CheckedBody) -> bool:
             account = batches.ledger.account(body.transaction.account)
-            return account is not None and meets(account, body.transaction.witnesses)
+            return account is not None and meets_threshold(account, body.transaction.witnesses)
 
         honest(batches, [body for body in bodies if may(body)], entry, digest)
 

@@ -15,7 +15,7 @@ from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.keyring import Keyring
 from tallystick.node.storage.page_files import RowFiles
 from tallystick.node.storage.resident_table import JOURNAL, ResidentTable
-from tallystick.node.storage.row_encryption import Names, Opener, Sealer
+from tallystick.node.storage.row_encryption import RowDecryptor, RowEncryptor, RowKeyHasher
 from tests.mutants.killers import play
 from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.unit.node.maintenance import test_segment_files
@@ -45,13 +45,15 @@ def in_a_folder(test: Callable[[Path], None]) -> Killer:
 @mutant(in_a_folder(test_sealed.test_batches_of_one_life_never_share_a_nonce))
 def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
     """The counter is the row's place in its batch: only the salt keeps nonces apart, so the bound is that of 64 random bits."""
-    honest = Sealer.sealed
+    honest = RowEncryptor.sealed
 
-    def sealed(self: Sealer, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
+    def sealed(
+        self: RowEncryptor, pairs: Mapping[bytes, bytes | None]
+    ) -> dict[bytes, bytes | None]:
         self._counter = 0
         return honest(self, pairs)
 
-    patch.setattr(Sealer, "sealed", sealed)
+    patch.setattr(RowEncryptor, "sealed", sealed)
 
 
 @mutant(in_a_folder(test_sealed.test_a_restart_begins_a_new_key))
@@ -82,9 +84,11 @@ def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
 @mutant(in_a_folder(test_sealed.test_rows_that_were_swapped_or_copied_to_another_name_are_refused))
 def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
     """The associated data is empty, and nothing looks at the name inside."""
-    honest_seal, honest_open = Sealer.sealed, Opener.opened
+    honest_seal, honest_open = RowEncryptor.sealed, RowDecryptor.opened
 
-    def sealed(self: Sealer, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
+    def sealed(
+        self: RowEncryptor, pairs: Mapping[bytes, bytes | None]
+    ) -> dict[bytes, bytes | None]:
         real = self._names
         batch: dict[bytes, bytes | None] = {}
         for name, value in pairs.items():
@@ -94,19 +98,19 @@ def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
         self._names = real
         return batch
 
-    def opened(self: Opener, hidden: bytes, row: bytes) -> tuple[bytes, bytes]:
+    def opened(self: RowDecryptor, hidden: bytes, row: bytes) -> tuple[bytes, bytes]:
         return honest_open(self, b"", row)
 
     def get(self: SealedStore, key: bytes) -> bytes | None:
         row = self._below.get(self._names.opaque(key))
         return None if row is None else self._opener.opened(b"", row)[1]
 
-    patch.setattr(Sealer, "sealed", sealed)
-    patch.setattr(Opener, "opened", opened)
+    patch.setattr(RowEncryptor, "sealed", sealed)
+    patch.setattr(RowDecryptor, "opened", opened)
     patch.setattr(SealedStore, "get", get)
 
 
-class _Unbound(Names):
+class _Unbound(RowKeyHasher):
     def __init__(self) -> None:
         super().__init__(bytes(32), frozenset())
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from tallystick.consensus.engine_api import Block, Engine, Event
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.mempool.pool import Mempool, WaitingTransaction
+from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
 from tallystick.node.core.proposals.censorship_detection import Fairness
 from tests.unit.node.core.proposals.test_censorship_detection import bodies
 
@@ -41,7 +41,7 @@ class Pools:
         (body,) = bodies(1)
         self._banks[body.body_id] = bank
         for node in nodes:
-            self._pools[node].add(WaitingTransaction(body, bank, nodes[0], b""))
+            self._pools[node].add(PendingTransaction(body, bank, nodes[0], b""))
 
     def sent_on(self, node: NodeId) -> None:
         self._counts[node].sent_on(self._pools[node].arrived)

@@ -14,13 +14,13 @@ from typing import Any, Self, TypeVar
 
 from coincurve import PrivateKey
 
-from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, Plan, found
+from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
 from tallystick.network.wire.genesis import Parameters, account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api.dependencies import Network
-from tallystick.node.composition import Composed, compose_node, compose_observer
+from tallystick.node.composition import AssembledNode, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.wallet.keys import keystore
 from tests.security.bad_inputs import Target, witness_of
@@ -34,12 +34,12 @@ class RealNetwork:
 
     def __init__(self, folder: Path, parameters: Parameters = USUAL_PARAMETERS) -> None:
         self.folder = folder
-        plan = Plan(folder, members=1, banks=2, parameters=parameters)
+        plan = NetworkPlan(folder, members=1, banks=2, parameters=parameters)
         founded = found(plan, time.time_ns() // 1_000_000)
         self.network = Network(founded.genesis)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
-        self._running: list[Composed] = []
+        self._running: list[AssembledNode] = []
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -55,8 +55,10 @@ class RealNetwork:
         self._thread.join()
         self._loop.close()
 
-    def start(self, compose: Callable[[NodeConfig], Composed], config: NodeConfig) -> Composed:
-        async def begin() -> Composed:
+    def start(
+        self, compose: Callable[[NodeConfig], AssembledNode], config: NodeConfig
+    ) -> AssembledNode:
+        async def begin() -> AssembledNode:
             composed = compose(config)
             for part in composed.parts:
                 await part.start()
@@ -66,7 +68,7 @@ class RealNetwork:
         self._running.append(composed)
         return composed
 
-    def stop(self, composed: Composed) -> None:
+    def stop(self, composed: AssembledNode) -> None:
         async def end() -> None:
             for part in reversed(composed.parts):
                 await part.stop()
@@ -82,7 +84,7 @@ class RealNetwork:
             self.start(compose_observer, replace(config, api_port=0, peers=(peer,)))
         )
 
-    def edge_of(self, composed: Composed) -> Edge:
+    def edge_of(self, composed: AssembledNode) -> Edge:
         pem = composed.config.tls_certificate.read_text()
         return Edge("127.0.0.1", composed.api.port, pem)
 

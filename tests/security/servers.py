@@ -22,10 +22,10 @@ from tallystick.services.books.ethereum.rpc_handler import Answering
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.web import TokenSignIn, add_pages
 from tallystick.services.fraud import http as fraud
-from tallystick.services.fraud.health import Progress as FraudProgress
+from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import ApiParts, make_iso_app
 from tallystick.services.relay import health as relay
-from tallystick.services.relay.publisher import Progress as RelayProgress
+from tallystick.services.relay.publisher import RelayStatus as RelayProgress
 from tests.books.ledgers import ALDER, CEDAR
 from tests.books.noticed import noticed_town
 from tests.books.stage import BooksStage
@@ -138,8 +138,8 @@ def _beside_books(folder: Path, stack: ExitStack) -> dict[str, Server]:
         "books": served(_books_with_pages(stage)),
         "web3": served(web3.make_app(stage.front, answering, CollectorRegistry())),
         "gateway": served(_gateway(folder / "gateway", stage, stack)),
-        "fraud": plain(fraud.Door(FraudProgress(is_level=True), None, "").app()),
-        "relay": plain(relay.Door(RelayProgress(waits=""), "", newest).app()),
+        "fraud": plain(fraud.FraudHttpServer(FraudProgress(is_level=True), None, "").app()),
+        "relay": plain(relay.RelayHttpServer(RelayProgress(waits=""), "", newest).app()),
     }
 
 

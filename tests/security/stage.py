@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
 from tallystick.consensus.stall_status import Phase, Waiting
-from tallystick.contracts.deadlines import ordering_fault
+from tallystick.contracts.deadlines import deadline_error
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import Checkpoint, CheckpointDocument, Statement
 from tallystick.network.proofs.equivocation_file import EvidenceFile
@@ -328,7 +328,7 @@ class FakeNode:
             verdict.transaction.valid_until_ms,
             NETWORK.genesis.parameters.max_validity_ms,
         )
-        if fault := ordering_fault(until_ms, self.ledger.time_ms, validity_ms):
+        if fault := deadline_error(until_ms, self.ledger.time_ms, validity_ms):
             return Answer("refused", body_id(raw), fault)
         record = self.ledger.accounts.get(verdict.transaction.account)
         if participant is not None and record is not None and record.participant != participant:

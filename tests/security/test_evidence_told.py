@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.proofs.equivocation_file import convict, evidence_from_bytes
+from tallystick.network.proofs.equivocation_file import evidence_from_bytes, verify_evidence_file
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.server import bounds
 from tests.security.stage import Stage
@@ -36,7 +36,7 @@ def test_each_document_is_a_file_that_convicts_by_itself(stage: Stage) -> None:
     assert told["total"] == 2
     read = [evidence_from_bytes(json.dumps(each).encode()) for each in told["evidence"]]
     assert read == FILES
-    assert [convict(file, GENESIS).ok for file in read] == [True, True]
+    assert [verify_evidence_file(file, GENESIS).ok for file in read] == [True, True]
 
 
 def test_what_does_not_fit_is_asked_for_by_its_place(

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from tallystick.contracts.protocol_levels import LEVELS, NEWEST, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
@@ -137,7 +137,7 @@ def test_a_member_signs_that_it_knows_a_level_for_its_operators_and_the_governor
     )
     assert reply.status == status, reply.body
     if status == 200:
-        assert reply.document["meaning"] == meaning_of(LEVELS[2]).hex()
+        assert reply.document["meaning"] == level_digest(LEVELS[2]).hex()
 
 
 def test_a_customer_of_the_governor_gets_no_readiness_signature(stage: Stage) -> None:

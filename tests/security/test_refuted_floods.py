@@ -13,14 +13,14 @@ from tallystick.node.core.mempool.peer_quota import AHEAD_MS
 from tallystick.node.core.mempool.pool import PEER_WAITING_MAX
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlocks,
-    AskBodies,
     Blocks,
+    BlocksRequest,
+    BodiesRequest,
+    BodiesResponse,
     Forward,
-    GiveBodies,
 )
 from tallystick.node.core.observer_replica import Follower
-from tallystick.node.core.proposals.validation import HEARSAY_MAX, UNCOMMITTED_MAX
+from tallystick.node.core.proposals.validation import UNCOMMITTED_MAX, UNSOLICITED_BLOCKS_MAX
 from tallystick.node.core.sync.block_server import serve
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
@@ -76,7 +76,7 @@ def test_a_member_that_hands_on_bad_bodies_is_blamed_for_each_batch(lab: Lab) ->
 def answers_to(lab: Lab, peer: int, questions: int) -> int:
     """How many of so many questions, asked in one breath, member 0 answers."""
     lab.sent.clear()
-    frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(AskBlocks(1)))
+    frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlocksRequest(1)))
     for _ in range(questions):
         lab.hear(0, PeerFrame(NodeId(peer), frame))
     return sum(1 for who, to, _ in lab.sent if (who, to) == (0, peer))
@@ -96,8 +96,8 @@ def bodies_given(lab: Lab, peer: int, ids: tuple[BodyId, ...], questions: int) -
     """How many bodies each answer of member 0 has, to so many questions in one breath."""
     lab.sent.clear()
     for _ in range(questions):
-        lab.say_bodies(peer, 0, AskBodies(ids))
-    return [len(said.bodies) for said in lab.said_bodies(0) if isinstance(said, GiveBodies)]
+        lab.say_bodies(peer, 0, BodiesRequest(ids))
+    return [len(said.bodies) for said in lab.said_bodies(0) if isinstance(said, BodiesResponse)]
 
 
 def test_a_question_for_bodies_does_not_buy_four_megabytes_without_end(lab: Lab) -> None:
@@ -161,7 +161,7 @@ def test_a_leader_of_old_cannot_fill_the_room_for_blocks_that_are_voted_for(lab:
     assert core.status().view > 0
     for proposal in old_proposals(lab, UNCOMMITTED_MAX + 10):
         lab.say(0, 1, proposal)
-    assert len(core.judging.uncommitted) == HEARSAY_MAX
+    assert len(core.judging.uncommitted) == UNSOLICITED_BLOCKS_MAX
     data = BLOCK_DATA.decode(old_proposals(lab, UNCOMMITTED_MAX + 11)[-1].block)
     link = block_of(data).link
     core.judging.hold(link, data, needed=False)

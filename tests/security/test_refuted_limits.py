@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.transport import peer_connections
-from tallystick.server.process.supervisor import OPEN_FILES_WANTED
+from tallystick.server.process.supervisor import OPEN_FILES_TARGET
 from tests.security.test_tls_between_nodes import Stage
 
 _RAISE = """
@@ -31,7 +31,7 @@ async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
         await each.stop()
 
 
-@pytest.mark.parametrize("hard", [OPEN_FILES_WANTED, 600])
+@pytest.mark.parametrize("hard", [OPEN_FILES_TARGET, 600])
 def test_a_node_takes_as_many_open_files_as_it_wants_or_may(hard: int) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < hard:
         pytest.skip("this system does not allow so many")

@@ -26,7 +26,7 @@ from tallystick.network.handshake import (
     session_message,
 )
 from tallystick.network.peer_rate_limits import GARBAGE_MAX
-from tallystick.network.transport.peer_connections import Links, Listen, Peer
+from tallystick.network.transport.peer_connections import Links, ListenAddress, Peer
 from tallystick.network.transport.tls import Identity, dialing_context, make_identity, spki_hash
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
@@ -107,7 +107,7 @@ class Stage:
             hello or self.hello(node),
             self.identity(node),
             [self.peers[NodeId(peer)] for peer in peers],
-            Listen("127.0.0.1", 0) if listens else None,
+            ListenAddress("127.0.0.1", 0) if listens else None,
             clock=self.clock,
             jitter=Random(node),
         )
@@ -216,7 +216,7 @@ async def test_a_peer_that_goes_and_comes_back_is_down_and_up_again(stage: Stage
         stage.hello(2),
         stage.identity(2),
         [stage.peers[NodeId(1)]],
-        Listen("127.0.0.1", port),
+        ListenAddress("127.0.0.1", port),
         clock=stage.clock,
         jitter=Random(2),
     )
@@ -519,12 +519,12 @@ async def test_a_new_peer_is_taken_over_while_the_others_stay_connected(stage: S
     _, third = await stage.start(3, (1,))
     links, ears = await stage.start(1, (2,))
     await second.until(lambda: second.up == [1])
-    links.take_over([stage.peers[NodeId(2)], stage.peers[NodeId(3)]], stage.identity(1))
+    links.reconfigure([stage.peers[NodeId(2)], stage.peers[NodeId(3)]], stage.identity(1))
     await third.until(lambda: third.up == [1])
     await ears.until(lambda: ears.up == [2, 3])
     assert (ears.down, second.down) == ([], [])
 
-    links.take_over([stage.peers[NodeId(3)]], stage.identity(1))
+    links.reconfigure([stage.peers[NodeId(3)]], stage.identity(1))
     await second.until(lambda: second.down == [1])
     assert (links.peers_up, third.down) == ((3,), [])
 
@@ -536,7 +536,7 @@ async def test_a_peer_that_has_moved_is_dialled_where_it_is_now(stage: Stage) ->
     links, ears = await stage.start(1, (2,))
     await eventually(lambda: links.counters.dials > 0)
     await stage.start(2, (1,))
-    links.take_over([stage.peers[NodeId(2)]], stage.identity(1))
+    links.reconfigure([stage.peers[NodeId(2)]], stage.identity(1))
     await ears.until(lambda: ears.up == [2])
 
 
@@ -548,13 +548,13 @@ async def test_a_renewed_certificate_is_shown_and_believed_without_a_restart(sta
     await heard.until(lambda: heard.up == [1])
     files.certificate.write_bytes(old + new)
     stage.pin(1)
-    listener.take_over([stage.peers[NodeId(1)]], stage.identity(2))
+    listener.reconfigure([stage.peers[NodeId(1)]], stage.identity(2))
     files.certificate.write_bytes(new)
-    dialer.take_over([stage.peers[NodeId(2)]], files)
+    dialer.reconfigure([stage.peers[NodeId(2)]], files)
     assert heard.down == []
-    dialer.take_over([], files)
+    dialer.reconfigure([], files)
     await heard.until(lambda: heard.down == [1])
-    dialer.take_over([stage.peers[NodeId(2)]], files)
+    dialer.reconfigure([stage.peers[NodeId(2)]], files)
     await heard.until(lambda: heard.up == [1, 1])
 
 
@@ -564,7 +564,7 @@ async def test_a_key_that_cannot_be_used_is_not_taken_over(stage: Stage) -> None
     await heard.until(lambda: heard.up == [1])
     wrong = Identity(stage.identity(2).key, stage.identity(1).certificate)
     with pytest.raises(OperationalError, match="cannot use"):
-        dialer.take_over([], wrong)
+        dialer.reconfigure([], wrong)
     assert (dialer.peers_up, heard.down) == ((2,), [])
 
 
@@ -575,7 +575,7 @@ async def test_two_colons_are_every_address_of_both_families(stage: Stage) -> No
         stage.hello(2),
         stage.identity(2),
         [stage.peers[NodeId(1)]],
-        Listen("::", 0),
+        ListenAddress("::", 0),
         clock=stage.clock,
         jitter=Random(0),
     )
@@ -593,7 +593,7 @@ async def test_a_port_in_use_says_so(stage: Stage) -> None:
         stage.hello(2),
         stage.identity(2),
         [],
-        Listen("127.0.0.1", links.port),
+        ListenAddress("127.0.0.1", links.port),
         clock=stage.clock,
         jitter=Random(0),
     )

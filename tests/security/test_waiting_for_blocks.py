@@ -12,7 +12,7 @@ import pytest
 from tallystick.node.api.app import make_app
 from tallystick.node.api.block_feed import WAITING
 from tallystick.node.api.routes import ROUTES
-from tallystick.node.runtime.block_waiters import Arrivals
+from tallystick.node.runtime.block_waiters import FinalBlockNotifier
 from tallystick.server import bounds
 from tallystick.server.http.https_server import ApiServer
 from tests.security.edge import Reply
@@ -26,7 +26,7 @@ class Waiting(Stage):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self.arrivals = Arrivals()
+        self.arrivals = FinalBlockNotifier()
         self.app = make_app(replace(self.parts, arrivals=self.arrivals), ROUTES)
         self.server = ApiServer(self.app, self.context)
 

@@ -11,7 +11,7 @@ from tempfile import mkdtemp
 
 import pytest
 
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -24,14 +24,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="module")
-def kept() -> Iterator[Callable[[str], Kept]]:
+def kept() -> Iterator[Callable[[str], ServerDirectory]]:
     """`kept(name)` is an empty folder for a server; what was started in it ends with the module."""
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # servers run as users of their own
-    made: list[Kept] = []
+    made: list[ServerDirectory] = []
 
-    def new(name: str) -> Kept:
-        made.append(Kept(folder / name))
+    def new(name: str) -> ServerDirectory:
+        made.append(ServerDirectory(folder / name))
         return made[-1]
 
     yield new

@@ -21,7 +21,7 @@ from localnet.network import BOOKS, LocalNetwork, tallystick, wait_until
 from servers import haproxy, nginx
 from servers.haproxy import Balancer
 from servers.nginx import Pages
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
@@ -45,7 +45,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
 
 
 @pytest.fixture(scope="module")
-def balancer(network: LocalNetwork, kept: Callable[[str], Kept]) -> Balancer:
+def balancer(network: LocalNetwork, kept: Callable[[str], ServerDirectory]) -> Balancer:
     made = Balancer(kept("haproxy"), free_base_port(2))
     haproxy.start(made.kept, made.port, network.folder)
     return made
@@ -220,7 +220,7 @@ def test_what_people_write_into_network_json_breaks_no_configuration(
 
 
 @pytest.fixture(scope="module")
-def pages(network: LocalNetwork, kept: Callable[[str], Kept]) -> Pages:
+def pages(network: LocalNetwork, kept: Callable[[str], ServerDirectory]) -> Pages:
     made = Pages(kept("nginx"), free_base_port(1))
     nginx.start(made.kept, made.port, network.folder)
     return made

@@ -20,14 +20,14 @@ import pytest
 
 from localnet.network import wait_until
 from servers.kafka import Broker, start_broker
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.cursor import Place, place_from
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import begin_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.relay.event_reader import Wanted, events_after
+from tallystick.services.relay.event_reader import EventFilter, events_after
 from tallystick.testing import free_base_port
 from tests.books.ledgers import Town, random_town
 from tests.books.process import ended, started
@@ -78,7 +78,7 @@ class GrowingBooks:
         async def read() -> dict[str, object]:
             database = open_database(self.url)
             books = Books(database, self.town.genesis)
-            found = await books.ask(events_after, Wanted(None, False), Place(0, 0), 1_000_000)
+            found = await books.ask(events_after, EventFilter(None, False), Place(0, 0), 1_000_000)
             await database.close()
             return {
                 each.id: msgspec.json.decode(msgspec.json.encode(each.entry))
@@ -89,7 +89,7 @@ class GrowingBooks:
 
 
 @pytest.fixture(scope="module")
-def broker(kept: Callable[[str], Kept]) -> Broker:
+def broker(kept: Callable[[str], ServerDirectory]) -> Broker:
     return start_broker(kept("kafka"), free_base_port(3))
 
 

@@ -14,7 +14,7 @@ from localnet.network import BOOKS, LocalNetwork, wait_until
 from servers import keycloak
 from servers.keycloak_login import code, sign_in
 from servers.keycloak_realms import SignOn, add_network
-from servers.server_folder import Kept, install
+from servers.server_folder import ServerDirectory, install
 from tallystick import AppToken, Wallet
 from tallystick.testing import free_base_port
 from tallystick.wallet.core.tx_builder import Terms
@@ -54,7 +54,9 @@ class Town:
 
 
 @pytest.fixture(scope="module")
-def town(kept: Callable[[str], Kept], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
+def town(
+    kept: Callable[[str], ServerDirectory], tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Town]:
     network = LocalNetwork.init(tmp_path_factory.mktemp("town") / "network")
     server = keycloak.start_server(kept("keycloak"), free_base_port(1))
     bank = add_network(server, network.folder, [BANK])[BANK]

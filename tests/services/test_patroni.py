@@ -14,8 +14,8 @@ from sqlalchemy import Connection, inspect, select
 
 from localnet.network import wait_until
 from servers import patroni
-from servers.patroni import Trio
-from servers.server_folder import Kept
+from servers.patroni import PatroniCluster
+from servers.server_folder import ServerDirectory
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database import Database, SqliteDatabase, open_database
 from tallystick.services.books.store.tables import REFERENCES
@@ -30,15 +30,15 @@ HEIGHT = "select height from generations where state = 'current'"
 
 
 @pytest.fixture(scope="module")
-def trio(kept: Callable[[str], Kept]) -> Iterator[Trio]:
+def trio(kept: Callable[[str], ServerDirectory]) -> Iterator[PatroniCluster]:
     folder, port = kept("postgres"), free_base_port(patroni.PORTS)
     patroni.start(folder, port)
-    yield Trio(folder, port)
+    yield PatroniCluster(folder, port)
     patroni.stop(folder)
 
 
 @pytest.fixture
-def network(tmp_path: Path, trio: Trio) -> Iterator[RunningNetwork]:
+def network(tmp_path: Path, trio: PatroniCluster) -> Iterator[RunningNetwork]:
     """Its books are kept by the three."""
     with running_network(tmp_path / "network") as running:
         running.fund(running.account("bank-a"), "1000.00")
@@ -60,7 +60,7 @@ def certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLConte
     return context
 
 
-async def test_the_books_find_the_server_that_they_want(trio: Trio) -> None:
+async def test_the_books_find_the_server_that_they_want(trio: PatroniCluster) -> None:
     ports = {server.name: server.port for server in trio.servers()}
     for wanted, is_primary in (("read-write", True), ("prefer-standby", False), ("standby", False)):
         connection = await connect(trio.url("tallystick", wanted), "any", {})
@@ -73,7 +73,7 @@ async def test_the_books_find_the_server_that_they_want(trio: Trio) -> None:
 
 
 async def test_machines_die_and_the_books_go_on(
-    network: RunningNetwork, trio: Trio, certificate: ssl.SSLContext, tmp_path: Path
+    network: RunningNetwork, trio: PatroniCluster, certificate: ssl.SSLContext, tmp_path: Path
 ) -> None:
     with BooksProcess(network):
         bank = Bank(network, certificate)
@@ -110,7 +110,7 @@ async def check_whole(network: RunningNetwork, bank: Bank, others: Path) -> None
     await peaceful.close()
 
 
-def crash_ahead(trio: Trio) -> None:
+def crash_ahead(trio: PatroniCluster) -> None:
     """Kill the primary when it has blocks that no replica has been sent."""
     primary = next(each for each in trio.servers() if each.name == trio.primary())
     replicas = [each for each in trio.servers() if each != primary]

@@ -6,12 +6,12 @@ import pytest
 
 from localnet.network import wait_until
 from servers import postgres
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
 
 
 @pytest.fixture(scope="module")
-def running(kept: Callable[[str], Kept]) -> tuple[postgres.Cluster, postgres.Cluster]:
+def running(kept: Callable[[str], ServerDirectory]) -> tuple[postgres.Cluster, postgres.Cluster]:
     """Primary and replica."""
     folder, port = kept("postgres"), free_base_port(2)
     postgres.start(folder, port)

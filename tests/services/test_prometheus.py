@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, free_ports, wait_until
-from servers.prometheus import Pair, start_pair
-from servers.server_folder import Kept
+from servers.prometheus import MonitoringServers, start_pair
+from servers.server_folder import ServerDirectory
 from tallystick.cli.bootstrap.tokens import issue, load_issuer
 from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis_hash
 from tallystick.server.auth.tokens import Scope
@@ -45,7 +45,7 @@ class Person:
 @dataclass(frozen=True)
 class Watched:
     network: LocalNetwork
-    pair: Pair
+    pair: MonitoringServers
     person: Person
 
 
@@ -72,7 +72,7 @@ def person() -> Iterator[tuple[Person, str]]:
 
 @pytest.fixture(scope="module")
 def watched(
-    kept: Callable[[str], Kept],
+    kept: Callable[[str], ServerDirectory],
     person: tuple[Person, str],
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Watched]:

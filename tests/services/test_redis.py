@@ -15,7 +15,7 @@ from demos.cache_contents import balances_in
 from localnet.network import wait_until
 from servers import redis_server
 from servers.redis_server import Server
-from servers.server_folder import Kept
+from servers.server_folder import ServerDirectory
 from tallystick.network.wire.errors import Refused
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import RedisAddress, redis_address
@@ -38,7 +38,7 @@ HASTY_CLIENT = RedisAddress.client
 
 
 @pytest.fixture(scope="module")
-def server(kept: Callable[[str], Kept]) -> Server:
+def server(kept: Callable[[str], ServerDirectory]) -> Server:
     return redis_server.server_in(kept("redis"), free_base_port(2))
 
 

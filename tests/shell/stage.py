@@ -11,7 +11,7 @@ from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effects import DiskBatch, Effects
 from tallystick.node.core.events import BadBody, BodyVerdict, Event, Tick
-from tallystick.node.runtime.disk_writer import Written
+from tallystick.node.runtime.disk_writer import GroupCommit
 from tallystick.node.runtime.event_loop import Driver
 from tallystick.node.runtime.signature_workers import CheckCounters
 from tallystick.node.runtime.telemetry import Telemetry
@@ -58,7 +58,7 @@ class HeldDisk:
     stopped: bool = False
 
     def start(
-        self, on_written: Callable[[Written], None], on_error: Callable[[Exception], None]
+        self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
         self._on_written, self._on_error = on_written, on_error
 
@@ -69,7 +69,7 @@ class HeldDisk:
         """One group commit of the oldest `count` batches."""
         done, self.waiting = self.waiting[:count], self.waiting[count:]
         self.story.append("synced " + ",".join(str(batch.token) for batch in done))
-        self._on_written(Written(tuple(batch.token for batch in done), 0.001))
+        self._on_written(GroupCommit(tuple(batch.token for batch in done), 0.001))
 
     def fail(self, error: Exception) -> None:
         self._on_error(error)

@@ -15,9 +15,9 @@ from tallystick.node.core.effects import (
     DiskBatch,
     Effects,
     Halt,
-    Hearsay,
-    Promise,
     Reply,
+    SendAfterSync,
+    SendNow,
     TraceEvent,
 )
 from tallystick.node.core.events import (
@@ -32,7 +32,7 @@ from tallystick.node.core.events import (
     Tick,
     Wait,
 )
-from tallystick.node.runtime.event_loop import LAST_WORD_SECONDS, SUBMISSIONS_MAX
+from tallystick.node.runtime.event_loop import STATUS_GRACE_SECONDS, SUBMISSIONS_MAX
 from tallystick.node.runtime.signature_workers import SLICE
 from tests.shell.stage import Shell, frames, silent, ticking
 from tests.shell.virtual_time import START_MS, play
@@ -40,9 +40,9 @@ from tests.shell.virtual_time import START_MS, play
 A, B = NodeId(1), NodeId(2)
 
 
-def vote(token: int, *more: Promise) -> Effects:
+def vote(token: int, *more: SendAfterSync) -> Effects:
     """A step that persists and then promises."""
-    return Effects(DiskBatch(token, {b"k": b"v"}), (Promise(None, b"vote-%d" % token), *more))
+    return Effects(DiskBatch(token, {b"k": b"v"}), (SendAfterSync(None, b"vote-%d" % token), *more))
 
 
 def test_a_promise_leaves_only_when_its_batch_is_durable(tmp_path: Path) -> None:
@@ -60,7 +60,9 @@ def test_a_promise_leaves_only_when_its_batch_is_durable(tmp_path: Path) -> None
 
 
 def test_hearsay_leaves_at_once_while_the_promise_of_the_same_step_waits(tmp_path: Path) -> None:
-    step = Effects(DiskBatch(1, {}), (Promise(B, b"held"),), immediate=(Hearsay(None, b"bodies"),))
+    step = Effects(
+        DiskBatch(1, {}), (SendAfterSync(B, b"held"),), immediate=(SendNow(None, b"bodies"),)
+    )
     shell = Shell(tmp_path, frames({b"p": step}))
 
     async def story() -> None:
@@ -74,7 +76,7 @@ def test_hearsay_leaves_at_once_while_the_promise_of_the_same_step_waits(tmp_pat
 
 
 def test_a_promise_without_a_batch_waits_for_every_batch_before_it(tmp_path: Path) -> None:
-    bare = Effects(after_persist=(Promise(A, b"bare"),))
+    bare = Effects(after_persist=(SendAfterSync(A, b"bare"),))
     shell = Shell(tmp_path, frames({b"1": vote(1), b"2": vote(2), b"bare": bare, b"3": vote(3)}))
 
     async def story() -> None:
@@ -123,7 +125,7 @@ def test_a_batch_released_inside_a_group_still_waits_for_its_own_turn(tmp_path: 
 
 def test_a_failed_sync_halts_and_no_waiting_promise_ever_leaves(tmp_path: Path) -> None:
     shell = Shell(
-        tmp_path, frames({b"1": vote(1), b"h": Effects(immediate=(Hearsay(A, b"late"),))})
+        tmp_path, frames({b"1": vote(1), b"h": Effects(immediate=(SendNow(A, b"late"),))})
     )
 
     async def story() -> None:
@@ -198,8 +200,8 @@ def test_whatever_breaks_a_step_seals_the_signer_and_leaves_a_diagnosis(
 def test_a_halt_in_the_middle_of_a_step_keeps_the_rest_of_it_back(tmp_path: Path) -> None:
     step = Effects(
         DiskBatch(1, {}),
-        (Promise(None, b"vote"),),
-        immediate=(Halt("f+1 members disagree"), Hearsay(None, b"bodies")),
+        (SendAfterSync(None, b"vote"),),
+        immediate=(Halt("f+1 members disagree"), SendNow(None, b"bodies")),
     )
     shell = Shell(tmp_path, frames({b"p": step}))
 
@@ -339,7 +341,7 @@ def test_a_core_that_never_says_how_far_it_came_leaves_the_outcome_open(tmp_path
         await shell.driver.start()
         with pytest.raises(OperationalError, match="timed out waiting for the node"):
             await shell.driver.submit([b"x"], Wait.FINAL, timeout_s=1)
-        assert shell.loop.time() == pytest.approx(1 + LAST_WORD_SECONDS)
+        assert shell.loop.time() == pytest.approx(1 + STATUS_GRACE_SECONDS)
 
     play(story(), shell.loop)
 

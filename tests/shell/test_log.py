@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from tallystick.node.core.effects import DiskBatch, Effects, Halt, Promise, TraceEvent
+from tallystick.node.core.effects import DiskBatch, Effects, Halt, SendAfterSync, TraceEvent
 from tallystick.server.process import log_setup
 from tallystick.server.process.log_writer import LogOutput
 from tests.shell.stage import Shell, frames
@@ -48,7 +48,7 @@ def test_a_node_settles_and_halts_as_ever_while_its_log_cannot_be_written(
     log.setattr(log_setup, "LOG", output)
     log_setup.configure_logging("bank-a", "debug")
     long = tuple(TraceEvent("prepare", {"height": each, "why": "x" * 1_000}) for each in range(50))
-    vote = Effects(DiskBatch(1, {b"k": b"v"}), (Promise(None, b"vote"),), trace=long)
+    vote = Effects(DiskBatch(1, {b"k": b"v"}), (SendAfterSync(None, b"vote"),), trace=long)
     shell = Shell(tmp_path, frames({b"p": vote, b"end": Effects(immediate=(Halt("a rule"),))}))
 
     async def story() -> None:

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from tallystick.network.transport.connection import PeerSink
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.effects import Effects, Hearsay, TraceEvent
+from tallystick.node.core.effects import Effects, SendNow, TraceEvent
 from tallystick.node.core.events import Event, PeerDown, PeerFrame, PeerUp
 from tallystick.node.maintenance.peer_client import PeerLinks
 from tests.sim.loop import Loop
@@ -25,7 +25,7 @@ class SimLinks:
     """`node.maintenance.peer_client.PeerLinks`: peers come and go before anybody listens, too."""
 
     def __init__(self) -> None:
-        self.sent: list[Hearsay] = []
+        self.sent: list[SendNow] = []
         self._up: dict[NodeId, None] = {}
         self._sink: PeerSink | None = None
 
@@ -40,7 +40,7 @@ class SimLinks:
         self._sink = None
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
-        self.sent.append(Hearsay(to, frame))
+        self.sent.append(SendNow(to, frame))
 
     def hear(self, event: Event) -> None:
         """What the network tells this process."""

@@ -44,12 +44,12 @@ from tallystick.node.core.messages import (
     BODY_MESSAGE,
     CATCH_UP_MESSAGE,
     Blocks,
+    BodiesResponse,
     CatchUpMessage,
     Forward,
-    GiveBodies,
     Held,
-    NotNow,
     Outlines,
+    RetryLater,
     StateChunk,
     StateGone,
 )
@@ -208,7 +208,7 @@ class Hostile:
             case 3:
                 return replace(run, blocks=(), final_height=2**40)
             case 4:
-                return NotNow(draw.choice((0, 60_000)))
+                return RetryLater(draw.choice((0, 60_000)))
             case _:
                 return run
 
@@ -228,7 +228,7 @@ class Hostile:
             case 4:
                 return StateGone(chunk.height)
             case 5:
-                return NotNow(draw.choice((0, 60_000)))
+                return RetryLater(draw.choice((0, 60_000)))
             case _:
                 return chunk
 
@@ -253,7 +253,7 @@ class Hostile:
         channel, payload = unpack(frame)
         if channel is Channel.BODIES:
             message = BODY_MESSAGE.decode(payload)
-            if isinstance(message, GiveBodies | Held) or self.draw.random() < 0.5:
+            if isinstance(message, BodiesResponse | Held) or self.draw.random() < 0.5:
                 return []
         return [frame]
 
@@ -280,7 +280,7 @@ class Hostile:
         )  # fmt: skip
         extra = [pack(Channel.CONSENSUS, MESSAGE.encode(draw.choice(messages)))]
         body = self.far_future()
-        extra.append(pack(Channel.BODIES, BODY_MESSAGE.encode(GiveBodies((body, body)))))
+        extra.append(pack(Channel.BODIES, BODY_MESSAGE.encode(BodiesResponse((body, body)))))
         extra.append(pack(Channel.BODIES, BODY_MESSAGE.encode(Forward((body, body)))))
         return extra
 

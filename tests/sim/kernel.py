@@ -20,11 +20,11 @@ from tallystick.node.core.effects import (
     CheckBodies,
     Effects,
     Halt,
-    Hearsay,
     Outgoing,
-    Promise,
     Readable,
     Reply,
+    SendAfterSync,
+    SendNow,
     TraceEvent,
 )
 from tallystick.node.core.events import (
@@ -374,7 +374,7 @@ class Kernel(Timeline):
 
     def _release(self, host: Host, outgoing: Outgoing) -> None:
         match outgoing:
-            case Promise(to, frame) | Hearsay(to, frame):
+            case SendAfterSync(to, frame) | SendNow(to, frame):
                 self._send(host, to, frame)
             case CheckBodies(token, bodies, ids):
                 assert ids == body_ids(bodies), "the check believes these names"

@@ -6,8 +6,8 @@ They take a raise for garbage, halt at its block, and come back upgraded some ti
 from functools import partial
 from random import Random
 
-from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, LEVELS, LevelRecord, meaning_of
-from tallystick.contracts.upgrade import ready_wanted
+from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, LEVELS, LevelRecord, level_digest
+from tallystick.contracts.upgrade import ready_count_required
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.transactions import RaiseLevel, Ready
@@ -32,7 +32,7 @@ class Raising:
         self.world, self.clients, self.purse, self.level = world, clients, purse, level
         self.draw = Random(f"raising/{world.plan.engine}/{world.plan.seed}")
         members = range(world.plan.members)
-        most = len(members) - ready_wanted(MemberSet.from_genesis(world.genesis))
+        most = len(members) - ready_count_required(MemberSet.from_genesis(world.genesis))
         self.old = set(self.draw.sample(members, self.draw.randint(0, most)))
         """Who runs an older release, of which there is none above the first raise."""
         if level > FIRST_RAISED:
@@ -82,7 +82,7 @@ class Raising:
     def _sign(self) -> None:
         """The governor collects the word of everybody who knows the level, arbitrary members included."""
         world, clients = self.world, self.clients
-        now_ms, meaning = self._now_ms, meaning_of(LEVELS[self.level])
+        now_ms, meaning = self._now_ms, level_digest(LEVELS[self.level])
         said = ready_message(self.purse.chain, 0, self.level, meaning, now_ms + GOOD_FOR_MS)
         words = tuple(
             Ready(NodeId(node), now_ms + GOOD_FOR_MS, world.keys.sign_for_the_ledger(node, said))

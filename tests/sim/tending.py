@@ -18,13 +18,13 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import whole_from
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.block_outlines import is_whole
-from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.join.procedure import Joined, join_in
-from tallystick.node.maintenance.peer_client import PeerAnswers, PeerBlocks, PeerLinks
+from tallystick.node.maintenance.peer_client import CatchUpClient, PeerBlocks, PeerLinks
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import Pruned, next_piece, next_windows
-from tallystick.node.maintenance.prune.unarchive import put_back
-from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair_in
+from tallystick.node.maintenance.prune.pruner import Pruned, next_prunable_range, next_windows
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
+from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair_in
 from tallystick.node.maintenance.verify.checked_reads import final_of
 from tallystick.node.maintenance.verify.findings import silent
 from tests.sim.checkers import Violation, hold
@@ -151,7 +151,9 @@ class Tending:
             self.world.step(host, Forget(pairs, 0))
         if host.core is None:
             return 0  # it has lost its power meanwhile
-        piece = next_piece(store, genesis, may_be_retaken=host.core.ledger.state.ids.may_be_retaken)
+        piece = next_prunable_range(
+            store, genesis, may_be_retaken=host.core.ledger.state.ids.may_be_retaken
+        )
         if piece is None:
             return 0
         if piece.rows:
@@ -204,7 +206,7 @@ class Tending:
         if host.name in self._wants_back:
             return self._unpack(host, folder)
         first = host.node in self._first and host.name not in self._forgotten
-        if first or (folder.has(LEDGER) and not Aside(folder, "join").exists):
+        if first or (folder.has(LEDGER) and not StagingFolder(folder, "join").exists):
             return None
         if not self.world.healed:
             host.disk.changes_left = self.draw.choice(DIES_AFTER)
@@ -213,7 +215,7 @@ class Tending:
         signed, keys = host.disk.guard.read() is not None, self.world.keys
 
         async def join(open_links: Callable[[], PeerLinks]) -> Joined | None:
-            peers = PeerAnswers(open_links)
+            peers = CatchUpClient(open_links)
             return await join_in(folder, self.world.genesis, peers, silent, signed, keys.verify)
 
         return Errand("join", join, host.clock.read(self.world.now_ms))
@@ -224,7 +226,7 @@ class Tending:
             host.disk.changes_left = self.draw.choice(DIES_AFTER)
         host.down_for_ms = self.draw.choice((1, 50, 400))
         genesis, verify = self.world.genesis, self.world.keys.verify
-        node = Node(folder.path, genesis, host.node != OBSERVER, host.disk.guard.read())
+        node = RepairTarget(folder.path, genesis, host.node != OBSERVER, host.disk.guard.read())
 
         async def repair(open_links: Callable[[], PeerLinks]) -> Repaired:
             ask = PeerBlocks(open_links).ask
@@ -241,7 +243,7 @@ class Tending:
 
         async def unpack(_: Callable[[], PeerLinks]) -> Pruned:
             genesis, verify = self.world.genesis, self.world.keys.verify
-            return put_back(folder.ledger(), genesis, archive, check_vote=verify)
+            return restore_blocks(folder.ledger(), genesis, archive, check_vote=verify)
 
         return Errand("put back", unpack, host.clock.read(self.world.now_ms))
 
@@ -301,7 +303,9 @@ class Tending:
             if host.honest:
                 store = SimStore(host.disk.store.snapshot())
                 try:
-                    put_back(store, self.world.genesis, archive, check_vote=self.world.keys.verify)
+                    restore_blocks(
+                        store, self.world.genesis, archive, check_vote=self.world.keys.verify
+                    )
                 except OperationalError as error:
                     raise Violation(
                         "I3", f"{host.name}'s archive does not come back: {error}"

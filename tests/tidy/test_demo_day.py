@@ -20,7 +20,9 @@ def rows() -> tuple[list[demos.expected_balances.Row], list[demos.expected_balan
 
 
 def books(lines: list[demos.expected_balances.Row]) -> demos.expected_balances.Books:
-    return demos.expected_balances.add_up(lines, demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
+    return demos.expected_balances.compute_expected_totals(
+        lines, demos.day.CAP_MINOR, demos.day.ROLLING_MINOR
+    )
 
 
 def test_the_shipped_file_is_what_the_generator_writes(tmp_path: Path) -> None:

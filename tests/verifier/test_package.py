@@ -21,7 +21,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
 from vectors.examples import Network, example_payment
-from vectors.receipts import Maker
+from vectors.receipts import ReceiptBuilder
 from vectors.receipts_v2 import HELD, OVER, WAITS, of_later_kind, receipt2
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -421,7 +421,7 @@ console.log(JSON.stringify(receipts.map((each) => verdictOf(each, genesis)).map(
 
 
 def test_only_a_settled_payment_of_a_known_kind_is_paid(app: Path) -> None:
-    make = Maker(Network())
+    make = ReceiptBuilder(Network())
     settled, holdable = receipt2(make, make.transfer()), example_payment(make.network)
     cases = [
         (settled, [True, True, True]),
@@ -452,7 +452,7 @@ console.log(JSON.stringify([final, moved, await bank.pay(payee, "1.00", "USD", i
 
 
 def test_a_transaction_of_a_later_kind_is_not_taken_for_a_payment(app: Path) -> None:
-    make = Maker(Network())
+    make = ReceiptBuilder(Network())
     receipt = of_later_kind(make)
     (app / "later.json").write_bytes(receipt_to_bytes(receipt))
     (app / "later-genesis.json").write_bytes(genesis_to_json(make.network.genesis))

@@ -28,7 +28,11 @@ def verify(
     Exit codes: 0 it convicts, 1 it proves nothing against anybody.
     """
     from tallystick.network.proofs.equivocation import Kind
-    from tallystick.network.proofs.equivocation_file import convict, evidence_from_bytes, name_of
+    from tallystick.network.proofs.equivocation_file import (
+        evidence_from_bytes,
+        name_of,
+        verify_evidence_file,
+    )
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
     from tallystick.network.wire.errors import Refused
     from tallystick.wallet.cli.proof_files import read_proof
@@ -40,7 +44,7 @@ def verify(
         why = ""
         try:
             found = evidence_from_bytes(content)
-            verdict = convict(found, document)
+            verdict = verify_evidence_file(found, document)
             if verdict.failed is not None:
                 why = f"{verdict.failed.name}: {verdict.failed.sentence}"
         except Refused as refused:

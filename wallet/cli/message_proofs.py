@@ -3,13 +3,15 @@
 import typer
 
 from tallystick.network.iso20022.message_proof import proof_from_bytes, verify_message
-from tallystick.network.proofs.payment_details import Expected
+from tallystick.network.proofs.payment_details import ExpectedPayment
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.wallet.cli.output import harmless, show_json, show_pairs
 from tallystick.wallet.cli.verification_output import check_documents, show_checks
 
 
-def verify_saved_message(content: bytes, verifier: Verifier, expected: Expected, json: bool) -> int:
+def verify_saved_message(
+    content: bytes, verifier: Verifier, expected: ExpectedPayment, json: bool
+) -> int:
     """Print the verdict; the exit code. `Refused` for what cannot be read."""
     proof = proof_from_bytes(content)
     verdict = verifier.expected(verify_message(verifier, proof), expected)

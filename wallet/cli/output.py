@@ -17,9 +17,9 @@ from unicodedata import category
 import msgspec
 import typer
 
-from tallystick.common.terminal_output import Patient, patient_output
+from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.text_checks import UNSEEN
+from tallystick.network.wire.text_checks import INVISIBLE_CHARACTERS
 from tallystick.wallet.cli.interrupts import ignore_interrupts, like_ctrl_c, uninterrupted
 from tallystick.wallet.cli.sent_record import HANDOVER
 from tallystick.wallet.core.outcomes import (
@@ -86,7 +86,7 @@ def telling(json: bool) -> Iterator[None]:
     happens to the command itself.
     """
     HANDOVER.clear()
-    with patient_output() as output:
+    with safe_output() as output:
         try:
             with like_ctrl_c():
                 yield
@@ -166,7 +166,7 @@ def _accident(error: BaseException) -> WalletError:
     return told
 
 
-def _tell_lost(output: Patient) -> bool:
+def _tell_lost(output: SafeStream) -> bool:
     """Warn that what was printed did not arrive, unless its reader went away on purpose. Returns whether it warned."""
     if output.lost is None or output.reader_left:
         return False
@@ -276,7 +276,7 @@ def harmless(value: object) -> str:
         return text
     return "".join(
         each
-        if each.isprintable() or each in UNSEEN or category(each) == "Zs"
+        if each.isprintable() or each in INVISIBLE_CHARACTERS or category(each) == "Zs"
         else each.encode("unicode_escape").decode("ascii")
         for each in text
     )

@@ -168,7 +168,7 @@ def verify(
         receipt_from_bytes,
     )
     from tallystick.network.proofs.non_inclusion import verify_absence
-    from tallystick.network.proofs.payment_details import Expected
+    from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
     from tallystick.network.proofs.verifier import Verifier
@@ -182,7 +182,10 @@ def verify(
 
     with telling(json):
         document = genesis_at(genesis)
-        verifier, expected = Verifier(document), Expected(payee, payer, amount, asset, reference)
+        verifier, expected = (
+            Verifier(document),
+            ExpectedPayment(payee, payer, amount, asset, reference),
+        )
         try:
             content = read_proof(file, STATEMENT_BYTES_MAX)
         except BadFile as unreadable:

@@ -35,7 +35,7 @@ def show_verdict(
     verdict: "Verdict", proof: "Receipt | Absence", terms: "Terms", json: bool
 ) -> None:
     """The verdict on a receipt or an absence, and which payment it is about if it verifies."""
-    from tallystick.network.proofs.payment_details import Expected
+    from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import EXIT_INTERIM
     from tallystick.wallet.verification.response_checks import outcome_of
@@ -59,7 +59,7 @@ def show_verdict(
         return
     show_checks(verdict.checks)
     if verdict.failed is not None:
-        other = verdict.failed.name in ("settled", "request", *Expected.__slots__)
+        other = verdict.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
         why = (
             "it is genuine, and not of the payment that you expect"
             if other

@@ -12,7 +12,7 @@ from tallystick.network.proofs import aml_findings as findings
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import Paying, Payment, payment_of
+from tallystick.network.proofs.payment_details import Payment, PaymentFields, payment_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason, reason_of
@@ -51,7 +51,7 @@ class Told:
         return False
 
 
-class Proven(Told, Paying):
+class Proven(Told, PaymentFields):
     """Base of outcomes with evidence: the payment's fields and the block, read from the evidence.
 
     Two are equal if they say the same of the same transaction, whatever proves it: one node shows the block's own certificate, and one

@@ -12,7 +12,7 @@ from enum import Enum
 from types import MappingProxyType
 from typing import Final, Protocol
 
-from tallystick.network.wire.text_checks import TURNING, UNSEEN
+from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS
 from tallystick.wallet.tabular.number_formats import Shown, shown
 
 
@@ -43,7 +43,7 @@ class Number:
 
 _NOTHING: Final[Mapping[int, Kind]] = MappingProxyType({})
 _NO_NUMBERS: Final[Mapping[int, Number]] = MappingProxyType({})
-_AROUND: Final = "".join(sorted(UNSEEN | TURNING))
+_AROUND: Final = "".join(sorted(INVISIBLE_CHARACTERS | BIDI_CONTROLS))
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from tallystick.wallet.transport.network_file import read_bounded
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 if TYPE_CHECKING:
-    from tallystick.network.openid_client import Granted, Issuer
+    from tallystick.network.openid_client import Issuer, TokenResponse
 
 FILE_BYTES_MAX: Final = 64 * 1024
 EARLY: Final = 0.2
@@ -53,7 +53,7 @@ class AppToken:
         self.certificate = certificate
         self._secret, self._authority, self._clock_s = secret, authority, clock_s
         self._asked: Issuer | None = None
-        self._granted: Granted | None = None
+        self._granted: TokenResponse | None = None
         self._since_s = self._tried_s = float("-inf")
         self._gate = asyncio.Lock()
 
@@ -136,7 +136,7 @@ class AppToken:
         if self._granted is not None and self._granted.token == token:
             self._granted = None
 
-    async def _ask(self) -> "Granted":
+    async def _ask(self) -> "TokenResponse":
         from tallystick.network.openid_client import Client, Issuer
 
         if self._asked is None:

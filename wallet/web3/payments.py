@@ -16,7 +16,7 @@ from tallystick.network.ethereum.json_objects import (
     receipt_document,
     transaction_document,
 )
-from tallystick.network.ethereum.ledger_port import ShownPayment
+from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -43,7 +43,7 @@ RECEIPT_S: Final = 1.0
 class Sent:
     """A payment that this provider has made."""
 
-    payment: ShownPayment
+    payment: EthereumPayment
     """Its block is not known before its outcome."""
     signed: Signed | None
     """None if the same payment had been made before, so that nothing was signed."""
@@ -167,9 +167,11 @@ def id_of_nonce(nonce: int) -> PaymentId:
     return PaymentId(nonce.to_bytes(32))
 
 
-def _ordered_later(order: "Order", payer: "Holder", payee: "Holder", digest: bytes) -> ShownPayment:
+def _ordered_later(
+    order: "Order", payer: "Holder", payee: "Holder", digest: bytes
+) -> EthereumPayment:
     """The payment before it has a block."""
-    return ShownPayment(
+    return EthereumPayment(
         digest=digest,
         height=0,
         index=0,
@@ -183,7 +185,7 @@ def _ordered_later(order: "Order", payer: "Holder", payee: "Holder", digest: byt
     )
 
 
-def _ordered(payment: ShownPayment, outcome: FinalOutcome) -> ShownPayment:
+def _ordered(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment:
     """The payment with its place on the ledger. `RpcError` if it never got one."""
     receipt = outcome.receipt
     if receipt is None:

@@ -20,7 +20,7 @@ from tallystick.network.ethereum.hex_encoding import (
     quantity_from,
 )
 from tallystick.network.ethereum.json_rpc import answer_to, params_of, request_from
-from tallystick.network.ethereum.methods import NOT_AT_ONCE, Methods, not_offered
+from tallystick.network.ethereum.methods import NEEDS_LEDGER, Methods, not_offered
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.text_checks import is_code
 from tallystick.wallet.argument_checks import account_from
@@ -155,7 +155,7 @@ class Session:
     async def _result(self, method: str, params: Sequence[Any]) -> Any:
         if method not in _NEVER:
             found = self._methods.at_once(method, params)
-            if found is not NOT_AT_ONCE:
+            if found is not NEEDS_LEDGER:
                 return found
         work = self._ours.get(method)
         if work is not None:

@@ -18,14 +18,14 @@ from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.filters import Question
 from tallystick.network.ethereum.hex_encoding import data, data_from, quantity_from
 from tallystick.network.ethereum.json_objects import (
-    NOBODY,
+    ZERO_ADDRESS,
     Document,
     block_document,
     log_document,
     receipt_document,
     transaction_document,
 )
-from tallystick.network.ethereum.ledger_port import ShownPayment
+from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import decode, later_kind
@@ -237,7 +237,7 @@ class ProvenReads:
 class Proven:
     """A payment as its receipt has it, with the accounts behind its addresses."""
 
-    payment: ShownPayment
+    payment: EthereumPayment
     payer: bytes
     payee: bytes
 
@@ -268,7 +268,7 @@ def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
     settled, header = isinstance(outcome, Settled), receipt.block.header
     if settled and told.payee is None:
         raise Untrusted("the books told a payment without its event")
-    payment = ShownPayment(
+    payment = EthereumPayment(
         digest=told.digest,
         height=receipt.outcome.height,
         index=receipt.outcome.index,
@@ -312,7 +312,7 @@ def _of_log(document: Any) -> Told:
     def read() -> Told:
         payer, payee = (_address_in(document["topics"][each]) for each in (PAYER, PAYEE))
         digest = data_from(document["transactionHash"], "hash", 32)
-        return Told(digest, _place(document), None if payer == NOBODY else payer, payee)
+        return Told(digest, _place(document), None if payer == ZERO_ADDRESS else payer, payee)
 
     return _read(read)
 

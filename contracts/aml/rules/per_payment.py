@@ -32,14 +32,14 @@ def payment_cap(rule: PaymentCap | None, amount_minor: int) -> Finding:
     return Finding(R01, rule.version, ALLOW, amount_minor, limit, limit - amount_minor)
 
 
-class FourEyes(Struct, frozen=True, gc=False):
+class ReviewLimit(Struct, frozen=True, gc=False):
     """Rule R02: the largest payment that a reviewer may release after it fails another rule."""
 
     version: int
     limit_minor: int
 
 
-def four_eyes(rule: FourEyes, amount_minor: int) -> Finding:
+def check_review_limit(rule: ReviewLimit, amount_minor: int) -> Finding:
     """Check an amount against the manual review limit (R02).
 
     The outcome is HOLD up to the limit and REJECT above it. The headroom is the limit minus the

@@ -11,7 +11,7 @@ from typing import TypeAlias
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import CheckpointKey
-from tallystick.network.wire.text_checks import has_young_letters, is_code, is_name
+from tallystick.network.wire.text_checks import has_recent_unicode, is_code, is_name
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,
@@ -68,7 +68,7 @@ def _appointment_fault(appointment: Appoint) -> str | None:
     return None
 
 
-def young_name_fault(transaction: Transaction) -> str | None:
+def recent_unicode_name_fault(transaction: Transaction) -> str | None:
     """Return an error message if a joining validator's name needs Unicode newer than 14.0, else
     None.
 
@@ -78,7 +78,7 @@ def young_name_fault(transaction: Transaction) -> str | None:
     if type(transaction) is not ChangeMembers:
         return None
     for entry in transaction.joining:
-        if has_young_letters(entry.name):
+        if has_recent_unicode(entry.name):
             return (
                 f"the name of validator {entry.id} contains characters that are newer than Unicode "
                 "14.0"

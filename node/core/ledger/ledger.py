@@ -44,7 +44,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord, record_of
 from tallystick.node.core.ledger.certified_state import CertifiedState, rows_and_leaves
 from tallystick.node.core.ledger.final_blocks import FinalBlocks
-from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, standing_on
+from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, descendants_of
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ledger.write_buffer import Rows
 from tallystick.node.core.ports import Pairs, Store
@@ -296,7 +296,7 @@ class Ledger:
         pairs[schema.FINAL] = height.to_bytes(8, "big") + link
         pairs[schema.PENDING + link] = None
         self.blocks.append(link, layer.header, certificate)
-        self.layers = standing_on(layer, self.layers)
+        self.layers = descendants_of(layer, self.layers)
         opens = layer.changes.next_members
         if opens is not None:
             invariant(

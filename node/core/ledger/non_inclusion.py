@@ -25,7 +25,7 @@ from tallystick.network.proofs.expiry_windows import (
     window_start,
 )
 from tallystick.network.proofs.merkle import Tree
-from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, sought
+from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, lowest_authorized_entry
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.wire.errors import Refused, invariant, present
 from tallystick.network.wire.hashing import leaf_hashes
@@ -90,7 +90,7 @@ class Absences:
             proof = AbsenceProof(mark, mark_proof, None, window_proof, None, None, block)
             return lambda: proof
         window = CLOSED_WINDOW.decode(record)
-        place = sought(account, id_, digest)
+        place = lowest_authorized_entry(account, id_, digest)
         known = self._newest
         ready = known[1] if known is not None and known[0] == start_ms else None
         rows = [] if ready is not None else self._rows(start_ms, window.count)

@@ -70,7 +70,7 @@ PENDING = b"p"
 EVIDENCE = b"e"
 """+ epoch (8), signer (2), kind (1), view (8), height (8) → `network.proofs.equivocation.Evidence`."""
 CHECKPOINT = b"c"
-"""+ height (8) → `network.proofs.checkpoints.KeptCheckpoint`."""
+"""+ height (8) → `network.proofs.checkpoints.StoredCheckpoint`."""
 BATCH = b"q"
 """+ batch digest (32) → list of raw transactions that have not been ordered yet."""
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from tallystick.contracts import BlockResult
-from tallystick.contracts.state import Account, own
+from tallystick.contracts.state import Account, decode_record
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, window_key
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.state_map import Layer as MapLayer
@@ -126,12 +126,13 @@ class LayeredState:
     def consumed(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
         above = [each.consumed[start_ms] for each in self._changes if start_ms in each.consumed]
         opened = present(
-            own(OPEN_WINDOW, self.record(window_key(start_ms))), "the expiry window has no record"
+            decode_record(OPEN_WINDOW, self.record(window_key(start_ms))),
+            "the expiry window has no record",
         )
         return self._base.windows.consumed(start_ms, begin, end, above[::-1], opened)
 
 
-def standing_on(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
+def descendants_of(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
     """Return the layers that descend from the newly final block, with parents before their
     children.
     """

@@ -16,7 +16,7 @@ from tallystick.node.core.ports import VerifyVote, VoteSigner
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class BatchAcknowledgements:
     """Signs for the batches that we store, and verifies and counts other validators' signatures."""
 
     ledger: Ledger

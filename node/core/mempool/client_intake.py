@@ -13,18 +13,18 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import BodyId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.network.wire.transactions.field_checks import young_name_fault
+from tallystick.network.wire.transactions.field_checks import recent_unicode_name_fault
 from tallystick.node.core.block_time import TimeOfDay
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody, Submit
 from tallystick.node.core.mempool.availability_acks import accepted
 from tallystick.node.core.mempool.durable_batches import Batches
-from tallystick.node.core.mempool.pending_upgrades import about_ready
-from tallystick.node.core.mempool.pool import BANK_IS_FULL, ROOM_MIN, WaitingTransaction
+from tallystick.node.core.mempool.pending_upgrades import explain_readiness_error
+from tallystick.node.core.mempool.pool import BANK_IS_FULL, ROOM_MIN, PendingTransaction
 from tallystick.node.core.mempool.prechecks import (
-    about_clocks,
     bank_of,
+    explain_clock_skew,
     is_foreign,
     known_outcome,
     refusal,
@@ -119,7 +119,7 @@ class ClientIntake:
     def _take_in(self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int) -> None:
         token, batches = origin.token, self.batches
         pool, submissions = batches.pool, batches.submissions
-        fresh: dict[BodyId, WaitingTransaction] = {}
+        fresh: dict[BodyId, PendingTransaction] = {}
         filed: dict[int, int] = {}
         """Number of new transactions per bank."""
         batches.ledger.state.accounts.fetch(
@@ -129,7 +129,7 @@ class ClientIntake:
             body_id = verdict.body_id
             found = self._answer_or_wait(verdict, origin.participant, now_ms)
             if (
-                isinstance(found, WaitingTransaction)
+                isinstance(found, PendingTransaction)
                 and origin.participant is None  # otherwise capacity was already reserved
                 and filed.get(found.bank, 0) >= pool.room_of_bank(found.bank)
             ):
@@ -150,7 +150,7 @@ class ClientIntake:
 
     def _answer_or_wait(
         self, verdict: BodyVerdict, participant: ParticipantId | None, now_ms: int
-    ) -> Answer | WaitingTransaction:
+    ) -> Answer | PendingTransaction:
         """Return the response for a transaction if it is already known, or otherwise the mempool
         entry to add.
         """
@@ -163,19 +163,19 @@ class ClientIntake:
         known = known_outcome(ledger, verdict)
         if known is not None:
             return known
-        if (fault := young_name_fault(verdict.transaction)) is not None:
+        if (fault := recent_unicode_name_fault(verdict.transaction)) is not None:
             return Answer("refused", body_id, RejectReason.BAD_FIELD, fault)
         if verdict.body_id not in self.batches.pool and self.is_awaited(verdict.body_id):
             # Its deadline was valid when the block was built, and a block is validated against its
             # own timestamp. Only the transaction's bytes are missing.
-            return WaitingTransaction(verdict, bank_of(ledger, verdict), self.batches.pool.own, b"")
+            return PendingTransaction(verdict, bank_of(ledger, verdict), self.batches.pool.own, b"")
         reason, bank = refusal(ledger, verdict, self.clock, now_ms)
         if reason is not None:
-            detail = about_clocks(ledger, reason, self.clock, now_ms)
+            detail = explain_clock_skew(ledger, reason, self.clock, now_ms)
             if reason is RejectReason.TOO_FEW_READY:
-                detail = about_ready(ledger, verdict.transaction)
+                detail = explain_readiness_error(ledger, verdict.transaction)
             return Answer("refused", body_id, reason, detail)
-        return WaitingTransaction(verdict, bank, self.batches.pool.own, b"")
+        return PendingTransaction(verdict, bank, self.batches.pool.own, b"")
 
     def _tell_progress(self, body_id: BodyId, token: int, index: int, now_ms: int) -> None:
         """Respond to a resubmitted pending transaction with its current status.

@@ -20,11 +20,11 @@ from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.availability_acks import Holding, accepted
+from tallystick.node.core.mempool.availability_acks import BatchAcknowledgements, accepted
 from tallystick.node.core.mempool.batch_forwarder import Forwarding, SentBatch
 from tallystick.node.core.mempool.client_waiters import Submissions
 from tallystick.node.core.mempool.pending_upgrades import readers_of
-from tallystick.node.core.mempool.pool import UNFILED, Mempool, WaitingTransaction
+from tallystick.node.core.mempool.pool import BANK_NOT_LOOKED_UP, Mempool, PendingTransaction
 from tallystick.node.core.messages import BODY_MESSAGE, Forward
 
 encode_bodies = msgspec.msgpack.Encoder().encode
@@ -37,7 +37,7 @@ class Batches:
 
     ledger: Ledger
     pool: Mempool
-    holding: Holding
+    holding: BatchAcknowledgements
     submissions: Submissions = field(default_factory=Submissions)
     forwarding: Forwarding = field(default_factory=Forwarding)
     arrived: list[BodyId] = field(default_factory=list)
@@ -45,7 +45,7 @@ class Batches:
 
     # -- Adding transactions -----------------------------------------------------------------------
 
-    def add(self, arrivals: Iterable[WaitingTransaction]) -> None:
+    def add(self, arrivals: Iterable[PendingTransaction]) -> None:
         """Add transactions to the mempool. All of them must have arrived through the same
         validator.
         """
@@ -57,7 +57,7 @@ class Batches:
         validator that received them from a client.
         """
         self.forwarding.keep(digest, len(bodies))
-        self.add([WaitingTransaction(body, UNFILED, entry, digest) for body in bodies])
+        self.add([PendingTransaction(body, BANK_NOT_LOOKED_UP, entry, digest) for body in bodies])
 
     def unknown(self, bodies: list[CheckedBody]) -> list[CheckedBody]:
         """Return the transactions that can still be ordered: those that are not already pending,
@@ -125,7 +125,7 @@ class Batches:
 
     # -- Removing transactions ---------------------------------------------------------------------
 
-    def remove(self, body_ids: Collection[BodyId], step: Step) -> list[WaitingTransaction]:
+    def remove(self, body_ids: Collection[BodyId], step: Step) -> list[PendingTransaction]:
         """Remove transactions from the mempool and delete batch rows that are no longer needed.
         Return the transactions that were pending.
         """

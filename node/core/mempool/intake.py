@@ -18,13 +18,13 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BodyVerdict
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.mempool.availability_acks import Holding
+from tallystick.node.core.mempool.availability_acks import BatchAcknowledgements
 from tallystick.node.core.mempool.client_intake import ClientIntake
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.peer_intake import MemberIntake
-from tallystick.node.core.mempool.pending_upgrades import Raises
-from tallystick.node.core.mempool.pool import Mempool, WaitingTransaction
-from tallystick.node.core.mempool.prechecks import about_clocks, file_anew
+from tallystick.node.core.mempool.pending_upgrades import PendingUpgrades
+from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
+from tallystick.node.core.mempool.prechecks import explain_clock_skew, reassign_banks
 from tallystick.node.core.mempool.restart_intake import DiskIntake
 from tallystick.node.core.mempool.tx_origins import Checks, FromClient, FromMember
 from tallystick.node.core.ports import VerifyVote, VoteSigner
@@ -49,11 +49,11 @@ class Intake:
         """
         self.clock = clock
         self.checks = Checks()
-        self.batches = Batches(ledger, pool, Holding(ledger, signer, verify))
+        self.batches = Batches(ledger, pool, BatchAcknowledgements(ledger, signer, verify))
         self.clients = ClientIntake(self.batches, self.checks, clock, is_awaited)
         self.members = MemberIntake(self.batches, self.checks, clock)
         self.disk = DiskIntake(self.batches, self.checks)
-        self.raises = Raises(ledger, pool)
+        self.raises = PendingUpgrades(ledger, pool)
 
     def on_checked(
         self, token: int, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -75,7 +75,7 @@ class Intake:
         ledger, pool, submissions = batches.ledger, batches.pool, batches.submissions
         body_ids = [body.body_id for body in layer.bodies]
         batches.remove(body_ids, step)
-        file_anew(pool, ledger, layer)
+        reassign_banks(pool, ledger, layer)
         places: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
         rivals = pool.rivals(layer.changes.taken)
         if rivals:
@@ -90,7 +90,7 @@ class Intake:
         submissions.final(header.height, places)
         for waiting in batches.remove(pool.expired(header.time_ms), step):
             past = RejectReason.PAST_DEADLINE
-            detail = about_clocks(ledger, past, self.clock, self.clock.final_ms)
+            detail = explain_clock_skew(ledger, past, self.clock, self.clock.final_ms)
             submissions.tell(Answer("refused", waiting.body.body_id, past, detail))
         if LEVEL_KEY in layer.changes.records:
             level = level_in(ledger.state.record(LEVEL_KEY))
@@ -102,6 +102,6 @@ class Intake:
         pool.ripen(header.time_ms + ledger.genesis.parameters.max_validity_ms)
 
 
-def _leads_to(waiting: WaitingTransaction) -> int:
+def _leads_to(waiting: PendingTransaction) -> int:
     """Return the target level of a pending protocol upgrade."""
     return getattr(waiting.body.transaction, "level", 0)

@@ -22,10 +22,10 @@ from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.mempool.batch_forwarder import FLUSH_BODIES
 from tallystick.node.core.mempool.durable_batches import Batches, encode_bodies
-from tallystick.node.core.mempool.peer_quota import Allowance
+from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
 from tallystick.node.core.mempool.tx_origins import Checks, FromMember
-from tallystick.node.core.mempool.tx_requests import GIVEN_BYTES_MIN, give, may_read
-from tallystick.node.core.messages import BODY_MESSAGE, AskBodies, Forward, GiveBodies, Held
+from tallystick.node.core.mempool.tx_requests import GIVEN_BYTES_MIN, may_read, serve_transactions
+from tallystick.node.core.messages import BODY_MESSAGE, BodiesRequest, BodiesResponse, Forward, Held
 
 
 @dataclass(slots=True)
@@ -37,7 +37,7 @@ class MemberIntake:
     batches: Batches
     checks: Checks
     clock: TimeOfDay
-    given: Allowance = field(default_factory=lambda: Allowance(GIVEN_BYTES_MIN))
+    given: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(GIVEN_BYTES_MIN))
     """Rate limit on the transactions that each validator may request from us."""
     _checking: set[BodyId] = field(default_factory=set)
     """Transactions whose signatures are being verified."""
@@ -63,11 +63,11 @@ class MemberIntake:
         match BODY_MESSAGE.decode(payload):
             case Forward(bodies, sign):
                 self._on_forward(sender, bodies, sign, step)
-            case GiveBodies(bodies):
+            case BodiesResponse(bodies):
                 asked = tuple([raw for raw in bodies if id_of(raw) in wanted])
                 self._begin_check(sender, asked, (), step, sign=False)
-            case AskBodies(ids):
-                give(self.batches.pool, self.given, sender, ids, now_ms, step)
+            case BodiesRequest(ids):
+                serve_transactions(self.batches.pool, self.given, sender, ids, now_ms, step)
             case Held(digest, signature):
                 batch = self.batches.forwarding.out.get(digest)
                 if batch is not None and sender not in batch.holders:

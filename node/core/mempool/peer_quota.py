@@ -19,7 +19,7 @@ maximum size.
 
 
 @dataclass(slots=True)
-class Allowance:
+class PeerRateLimiter:
     """A per-peer rate limiter for one kind of response."""
 
     bytes_min: int

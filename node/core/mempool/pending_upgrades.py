@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.consensus.engine_api import CensorshipDetected, Engine
-from tallystick.contracts.upgrade import ready_wanted
+from tallystick.contracts.upgrade import ready_count_required
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
@@ -36,16 +36,16 @@ def readers_of(transaction: Transaction) -> AbstractSet[NodeId] | None:
     return {each.member for each in transaction.ready}
 
 
-def about_ready(ledger: Ledger, transaction: Transaction) -> str:
+def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
     """Return an error message for a protocol upgrade that has too few readiness statements or an
     invalid one.
     """
     invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
     members, said = ledger.members, readers_of(transaction) or ()
     missing = [str(each) for each in members.ids if each not in said]
-    if len(members) - len(missing) < ready_wanted(members):
+    if len(members) - len(missing) < ready_count_required(members):
         return (
-            f"{ready_wanted(members)} of {len(members)} members must be ready for the level, "
+            f"{ready_count_required(members)} of {len(members)} members must be ready for the level, "
             f"but the upgrade has no readiness statement from {', '.join(missing)}"
         )
     return (
@@ -55,7 +55,7 @@ def about_ready(ledger: Ledger, transaction: Transaction) -> str:
 
 
 @dataclass(slots=True)
-class Raises:
+class PendingUpgrades:
     """Tracks the protocol upgrades in this node's mempool, and which leaders have tried to order
     them.
     """

@@ -51,18 +51,18 @@ GONE_REMEMBERED = 65_536
 of these transactions keep arriving for a few seconds.
 """
 
-STRANGER = -1
+UNKNOWN_BANK = -1
 """Placeholder bank id for transactions from unknown accounts, or not signed by their account's
 keys.
 """
 
-UNFILED = -2
+BANK_NOT_LOOKED_UP = -2
 """Placeholder bank id for transactions whose bank has not been looked up yet. Only leaders need
 that lookup often.
 """
 
 
-class WaitingTransaction(Struct, gc=False):
+class PendingTransaction(Struct, gc=False):
     """A pending transaction in the mempool."""
 
     body: CheckedBody
@@ -84,11 +84,11 @@ class Mempool:
     """
 
     own: NodeId
-    bank_of: Callable[[CheckedBody], int] = lambda _: STRANGER
+    bank_of: Callable[[CheckedBody], int] = lambda _: UNKNOWN_BANK
     """Returns the bank of a transaction according to the certified state."""
     kinds: AbstractSet[type] = kinds_of(LEVELS[1])
     """The transaction types that blocks may contain at the certified protocol level."""
-    apart: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
+    apart: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that are kept out of the queues: protocol upgrades (see `raises`), and types
     that the current level does not support yet.
     """
@@ -96,10 +96,10 @@ class Mempool:
     """The transactions in `apart` that are in a proposal on the current chain."""
     arrived: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
-    _all: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
-    _free: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
+    _all: dict[BodyId, PendingTransaction] = field(default_factory=dict)
+    _free: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that can be ordered and are not in a proposal on the current chain."""
-    _early: dict[BodyId, WaitingTransaction] = field(default_factory=dict)
+    _early: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that cannot be ordered yet, because their deadline is too far ahead of block
     time.
     """
@@ -152,11 +152,11 @@ class Mempool:
         return len(self._all) - len(self._early) - len(self.apart)
 
     @property
-    def raises(self) -> list[WaitingTransaction]:
+    def raises(self) -> list[PendingTransaction]:
         """The pending protocol upgrades, in order of arrival."""
         return [each for each in self.apart.values() if type(each.body.transaction) is RaiseLevel]
 
-    def get(self, body_id: BodyId) -> WaitingTransaction | None:
+    def get(self, body_id: BodyId) -> PendingTransaction | None:
         return self._all.get(body_id)
 
     def checked(self, body_id: BodyId) -> CheckedBody | None:
@@ -180,7 +180,7 @@ class Mempool:
         """
         return max(0, BANK_WAITING_MAX - self._own_by_bank.get(bank, 0))
 
-    def add(self, *arrivals: WaitingTransaction, ripe_ms: int = TIME_MS_MAX) -> Collection[BodyId]:
+    def add(self, *arrivals: PendingTransaction, ripe_ms: int = TIME_MS_MAX) -> Collection[BodyId]:
         """Add transactions that arrived through one validator, and return the ids of those that
         were not already pending.
 
@@ -214,7 +214,7 @@ class Mempool:
                 self._own_by_bank[bank] = self._own_by_bank.get(bank, 0) + 1
         return fresh.keys()
 
-    def _set_apart(self, fresh: Mapping[BodyId, WaitingTransaction]) -> None:
+    def _set_apart(self, fresh: Mapping[BodyId, PendingTransaction]) -> None:
         for body_id, each in fresh.items():
             if type(each.body.transaction) not in self.kinds:
                 self.apart[body_id] = each
@@ -232,19 +232,19 @@ class Mempool:
             del self.apart[body_id]
             self._arrive_again(body_id)
 
-    def bank(self, waiting: WaitingTransaction) -> int:
+    def bank(self, waiting: PendingTransaction) -> int:
         """Return the bank under which a pending transaction is queued, looking it up if
         necessary.
         """
-        if waiting.bank == UNFILED:
+        if waiting.bank == BANK_NOT_LOOKED_UP:
             waiting.bank = self.bank_of(waiting.body)
         return waiting.bank
 
-    def of_accounts(self, accounts: Container[bytes]) -> list[WaitingTransaction]:
+    def of_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
         """Return the pending transactions of these accounts."""
         return [each for each in self._all.values() if each.body.transaction.account in accounts]
 
-    def file(self, waiting: WaitingTransaction, bank: int) -> None:
+    def file(self, waiting: PendingTransaction, bank: int) -> None:
         """Reassign a pending transaction to `bank`, keeping its arrival number."""
         if waiting.entry == self.own:
             self._own_by_bank[waiting.bank] -= 1
@@ -267,7 +267,7 @@ class Mempool:
         The bank with the oldest transaction goes first. Transactions without a known bank go last,
         so that a copy of a payment signed with the wrong keys cannot displace the original.
         Selected transactions stay in the mempool until `remove`, and can be selected again after
-        `put_back`.
+        `restore_blocks`.
         """
         taken: list[CheckedBody] = []
         digests: set[bytes] = set()
@@ -295,15 +295,15 @@ class Mempool:
             share = max(1, (transactions_max - len(taken)) // max(1, len(queues)))
         return self._claimed(taken)
 
-    def _queues(self) -> dict[int, list[WaitingTransaction]]:
+    def _queues(self) -> dict[int, list[PendingTransaction]]:
         """Return each bank's unproposed transactions, oldest first. Banks are ordered by their
-        oldest transaction, with `STRANGER` last.
+        oldest transaction, with `UNKNOWN_BANK` last.
         """
-        queues: dict[int, list[WaitingTransaction]] = {}
+        queues: dict[int, list[PendingTransaction]] = {}
         for each in self._free.values():
             queues.setdefault(self.bank(each), []).append(each)
-        if STRANGER in queues:
-            queues[STRANGER] = queues.pop(STRANGER)
+        if UNKNOWN_BANK in queues:
+            queues[UNKNOWN_BANK] = queues.pop(UNKNOWN_BANK)
         return queues
 
     def heads(self) -> dict[int, tuple[BodyId, int]]:
@@ -382,7 +382,7 @@ class Mempool:
                     found.setdefault(waiting.body.digest, []).append(body_id)
         return found
 
-    def remove(self, body_ids: Collection[BodyId]) -> list[WaitingTransaction]:
+    def remove(self, body_ids: Collection[BodyId]) -> list[PendingTransaction]:
         """Remove transactions that are final or can never become final, and return those that were
         pending.
         """

@@ -10,8 +10,8 @@ everything again at execution.
 from functools import partial
 from typing import Final
 
-from tallystick.contracts import ordering_fault
-from tallystick.contracts.authorization import meets
+from tallystick.contracts import deadline_error
+from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.deadlines import orderable_from
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, level_in
 from tallystick.contracts.state_machine import kinds_of
@@ -22,7 +22,7 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.mempool.pool import STRANGER, Mempool
+from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool
 
 _ALWAYS: Final = kinds_of(LEVELS[1])
 """Transaction types that every protocol level supports."""
@@ -65,12 +65,12 @@ def refusal(
     if late is RejectReason.PAST_DEADLINE and ledger.may_have_forgotten(transaction.valid_until_ms):
         late = RejectReason.BELOW_SNAPSHOT  # PAST_DEADLINE would imply it was never ordered
     if late is not None:
-        return late, STRANGER
+        return late, UNKNOWN_BANK
     account = ledger.account(transaction.account)
     if account is None:
-        return RejectReason.UNKNOWN_ACCOUNT, STRANGER
-    if not meets(account, transaction.witnesses):
-        return RejectReason.WRONG_KEYS, STRANGER
+        return RejectReason.UNKNOWN_ACCOUNT, UNKNOWN_BANK
+    if not meets_threshold(account, transaction.witnesses):
+        return RejectReason.WRONG_KEYS, UNKNOWN_BANK
     if type(transaction) not in _ALWAYS:
         # Block time lags behind the client's clock, so a transaction that is too early for the next
         # block may be valid in a later one.
@@ -91,15 +91,15 @@ def _deadline_fault(
     """
     time_ms, validity_ms = ledger.time_ms, ledger.genesis.parameters.max_validity_ms
     block_ms = clock.block_time_at(now_ms, time_ms)
-    if ordering_fault(valid_until_ms, block_ms, validity_ms) is RejectReason.PAST_DEADLINE:
+    if deadline_error(valid_until_ms, block_ms, validity_ms) is RejectReason.PAST_DEADLINE:
         return RejectReason.PAST_DEADLINE
     # Just after startup, the latest block may be old. A transaction that is too far ahead of that
     # block's time stays pending until it can be ordered.
-    far = ordering_fault(valid_until_ms, max(time_ms, clock.at(now_ms)), validity_ms)
+    far = deadline_error(valid_until_ms, max(time_ms, clock.at(now_ms)), validity_ms)
     return far if far is RejectReason.TOO_FAR_DEADLINE else None
 
 
-def about_clocks(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, now_ms: int) -> str:
+def explain_clock_skew(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, now_ms: int) -> str:
     """Return an explanation for the client if its deadline was refused while this node's clock
     differs from block time, or an empty string.
     """
@@ -110,12 +110,12 @@ def about_clocks(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, now_ms:
 
 
 def bank_of(ledger: Ledger, body: CheckedBody) -> int:
-    """Return the payer's bank, or `STRANGER` if the account does not exist or its keys did not sign
+    """Return the payer's bank, or `UNKNOWN_BANK` if the account does not exist or its keys did not sign
     the transaction.
     """
     account = ledger.account(body.transaction.account)
-    mine = account is not None and meets(account, body.transaction.witnesses)
-    return account.participant if account and mine else STRANGER
+    mine = account is not None and meets_threshold(account, body.transaction.witnesses)
+    return account.participant if account and mine else UNKNOWN_BANK
 
 
 def pool_of(ledger: Ledger, me: NodeId) -> Mempool:
@@ -123,7 +123,7 @@ def pool_of(ledger: Ledger, me: NodeId) -> Mempool:
     return Mempool(me, partial(bank_of, ledger), kinds_of(level_in(ledger.state.record(LEVEL_KEY))))
 
 
-def file_anew(pool: Mempool, ledger: Ledger, final: Layer) -> None:
+def reassign_banks(pool: Mempool, ledger: Ledger, final: Layer) -> None:
     """Look up the bank again for pending payments whose accounts the final block opened or
     rekeyed.
     """

@@ -10,10 +10,10 @@ from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.mempool.peer_quota import Allowance
+from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
 from tallystick.node.core.mempool.pending_upgrades import readers_of
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.messages import BODY_MESSAGE, GiveBodies
+from tallystick.node.core.messages import BODY_MESSAGE, BodiesResponse
 
 GIVEN_BYTES_MIN: Final = 16 * 1024
 """The minimum size charged for a response, which allows 1,000 requests per second. An honest
@@ -21,9 +21,9 @@ validator retries after 150 ms.
 """
 
 
-def give(
+def serve_transactions(
     pool: Mempool,
-    allowance: Allowance,
+    allowance: PeerRateLimiter,
     to: NodeId,
     ids: tuple[BodyId, ...],
     now_ms: int,
@@ -39,7 +39,7 @@ def give(
     bodies = tuple(
         [each.body.raw for each in have if each is not None and may_read(each.body.transaction, to)]
     )
-    answer = BODY_MESSAGE.encode(GiveBodies(bodies))
+    answer = BODY_MESSAGE.encode(BodiesResponse(bodies))
     allowance.had(to, len(answer), now_ms)
     if bodies:
         step.send(Channel.BODIES, answer, to)

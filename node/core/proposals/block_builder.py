@@ -17,17 +17,17 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.block_data import block_of
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import LayeredState
-from tallystick.node.core.mempool.pending_upgrades import Raises
+from tallystick.node.core.mempool.pending_upgrades import PendingUpgrades
 from tallystick.node.core.mempool.pool import Mempool
 
 
 @dataclass(frozen=True, slots=True)
-class Proposing:
+class BlockBuilder:
     me: NodeId
     ledger: Ledger
     pool: Mempool
     clock: TimeOfDay
-    raises: Raises
+    raises: PendingUpgrades
 
     def make(
         self, wish: engine_api.MakeBlock, now_ms: int, step: Step

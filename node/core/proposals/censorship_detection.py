@@ -19,7 +19,7 @@ from tallystick.contracts.state_machine import work_of
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.mempool.pool import STRANGER, Mempool
+from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool
 
 UNFAIR_BLOCKS_MAX = 16
 """Number of unfair blocks after which the leader is replaced. It exceeds the number of proposals
@@ -114,7 +114,7 @@ class Fairness:
             del self._banks[bank]
         overdue = min(self._marks)
         for bank, (body_id, number) in sorted(heads.items()):
-            if bank == STRANGER or number > overdue:
+            if bank == UNKNOWN_BANK or number > overdue:
                 self._banks.pop(bank, None)
                 continue
             tracked = self._banks.get(bank)

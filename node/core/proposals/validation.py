@@ -34,7 +34,7 @@ ASK_AGAIN_MS = 150
 UNCOMMITTED_MAX = 256
 """Maximum number of non-final blocks to keep."""
 
-HEARSAY_MAX = UNCOMMITTED_MAX // 2
+UNSOLICITED_BLOCKS_MAX = UNCOMMITTED_MAX // 2
 """The part of `UNCOMMITTED_MAX` available to blocks that we neither voted for nor requested, so
 that a malicious validator cannot fill all of it.
 """
@@ -50,7 +50,7 @@ class _Parked:
 
 
 @dataclass(slots=True)
-class Judging:
+class ProposalValidator:
     """Validates proposed blocks, and tracks the transactions and ancestors that are missing for
     validation.
     """
@@ -106,7 +106,7 @@ class Judging:
         """Cache a non-final block. `needed` is True if we vote for it, validate it or requested it;
         other blocks may use only part of the cache.
         """
-        if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else HEARSAY_MAX):
+        if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else UNSOLICITED_BLOCKS_MAX):
             self.uncommitted[link] = data
 
     def given(self, encoded: bytes) -> bool:
@@ -173,7 +173,7 @@ class Judging:
         parent = Link(header.parent_link)
         if not self._well_formed(header) or len(set(parked.ids)) != len(parked.ids):
             return ValidationResult.REFUSE, link
-        if not self.stand_on(parent, now_ms, step):
+        if not self.execute_with_ancestors(parent, now_ms, step):
             return None
         parent_height, parent_time_ms = ledger.parent_of(parent)
         if header.epoch != ledger.epoch_after(parent):
@@ -245,7 +245,7 @@ class Judging:
             self.wanted_bodies.setdefault(body_id, ask_ms)
         return None
 
-    def stand_on(self, link: Link, now_ms: int, step: Step) -> bool:
+    def execute_with_ancestors(self, link: Link, now_ms: int, step: Step) -> bool:
         """Execute the block `link`, after any unexecuted ancestors. Return False if something is
         still missing.
         """
@@ -259,7 +259,7 @@ class Judging:
         if data.header.height <= ledger.height:
             return False
         parent = Link(data.header.parent_link)
-        if not self.stand_on(parent, now_ms, step):
+        if not self.execute_with_ancestors(parent, now_ms, step):
             return False
         bodies = self._bodies(link, data.body_ids(), now_ms)
         if bodies is None:

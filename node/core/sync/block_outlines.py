@@ -27,7 +27,7 @@ from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord, own_outcomes
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.messages import AskOutlines, BelowSnapshot, BlockOutline, Outlines
+from tallystick.node.core.messages import BelowSnapshot, BlockOutline, Outlines, OutlinesRequest
 from tallystick.node.core.ports import Pairs
 
 RUN_READ_BYTES = 256 * 1024
@@ -93,7 +93,7 @@ def size_of(outline: BlockOutline) -> int:
 
 
 def outlines_from(
-    ledger: Ledger, asked: AskOutlines, run_bytes_max: int
+    ledger: Ledger, asked: OutlinesRequest, run_bytes_max: int
 ) -> tuple[Outlines | BelowSnapshot, int]:
     """Return a range of block outlines and the number of bytes read to build it.
 

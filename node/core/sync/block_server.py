@@ -15,21 +15,21 @@ from tallystick.network.wire.ids import Height, Link, NodeId
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.peer_quota import Allowance
+from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlockData,
-    AskBlocks,
-    AskHorizon,
-    AskOutlines,
-    AskState,
     BelowSnapshot,
+    BlockDataRequest,
+    BlockDataResponse,
     Blocks,
+    BlocksRequest,
     CatchUpMessage,
     FinalBlock,
-    GiveBlockData,
+    HorizonRequest,
+    OutlinesRequest,
+    StateRequest,
 )
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync import catch_up
 from tallystick.node.core.sync.block_outlines import is_whole
 from tallystick.node.core.sync.catch_up import size_of
@@ -42,10 +42,10 @@ bytes, but a response can be 4 MB.
 
 
 @dataclass(slots=True)
-class Served:
+class CatchUpServer:
     """Responds to requests on the catch-up channel."""
 
-    allowance: Allowance = field(default_factory=lambda: Allowance(SERVED_BYTES_MIN))
+    allowance: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(SERVED_BYTES_MIN))
     snapshots: Snapshots = field(default_factory=Snapshots)
 
     def answer(
@@ -53,27 +53,27 @@ class Served:
         asked: CatchUpMessage,
         peer: NodeId,
         ledger: Ledger,
-        judging: Judging,
+        judging: ProposalValidator,
         now_ms: int,
         step: Step,
     ) -> None:
         """Respond to one catch-up request, unless the peer is over its rate limit. Messages that
         are not requests are ignored.
         """
-        if isinstance(asked, AskHorizon | AskOutlines | AskState):
+        if isinstance(asked, HorizonRequest | OutlinesRequest | StateRequest):
             found = self.snapshots.answer(asked, peer, ledger, now_ms, catch_up.RUN_BYTES_MAX)
             if found is None:
                 return step.trace("peer-asks-too-much", peer=peer)
             return _give(CATCH_UP_MESSAGE.encode(found), peer, step)
         if not self.allowance.may_have(peer, now_ms):
             return step.trace("peer-asks-too-much", peer=peer)
-        if isinstance(asked, AskBlocks):
+        if isinstance(asked, BlocksRequest):
             answer = CATCH_UP_MESSAGE.encode(serve(ledger, asked.height))
-        elif isinstance(asked, AskBlockData):
+        elif isinstance(asked, BlockDataRequest):
             data = judging.uncommitted.get(Link(asked.link))
             if data is None:
                 return None
-            answer = CATCH_UP_MESSAGE.encode(GiveBlockData(BLOCK_DATA.encode(data)))
+            answer = CATCH_UP_MESSAGE.encode(BlockDataResponse(BLOCK_DATA.encode(data)))
         else:
             return None
         self.allowance.had(peer, len(answer), now_ms)

@@ -7,7 +7,7 @@ transaction is verified and executed again. If a response is unusable, the next 
 
 from dataclasses import dataclass, field
 
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of, too_new
+from tallystick.contracts.protocol_levels import LEVELS, level_digest, too_new
 from tallystick.network.proofs.merkle import root_of
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.wire import bounds
@@ -21,10 +21,10 @@ from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.messages import AskBlocks, BelowSnapshot, Blocks, FinalBlock
+from tallystick.node.core.messages import BelowSnapshot, Blocks, BlocksRequest, FinalBlock
 from tallystick.node.core.ports import VerifyVote
 
-PATIENCE_MS = 1_000
+CATCH_UP_TIMEOUT_MS = 1_000
 """How long to wait for a response before asking the next validator."""
 
 RUN_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
@@ -96,9 +96,9 @@ class CatchUp:
     def hint(self, peer: NodeId, now_ms: int) -> None:
         """Record an unverifiable hint that `peer` is ahead of us, and schedule a request to it.
 
-        Hints cost the sender nothing, so at most one is followed per `PATIENCE_MS`.
+        Hints cost the sender nothing, so at most one is followed per `CATCH_UP_TIMEOUT_MS`.
         """
-        if self._hinted_ms is None or now_ms >= self._hinted_ms + PATIENCE_MS:
+        if self._hinted_ms is None or now_ms >= self._hinted_ms + CATCH_UP_TIMEOUT_MS:
             self._hinted_ms, self._hinted_by, self._poll_ms = now_ms, peer, now_ms + SETTLE_MS
 
     @property
@@ -107,13 +107,13 @@ class CatchUp:
 
     # -- Requests ----------------------------------------------------------------------------------
 
-    def ask(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, AskBlocks] | None:
+    def ask(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, BlocksRequest] | None:
         """Return the peer to ask and the block request to send now, or None if no request is
         due.
         """
         if self.checking is not None or not peers or now_ms < self._from_ms:
             return None
-        if self._asked_ms is not None and now_ms < self._asked_ms + PATIENCE_MS:
+        if self._asked_ms is not None and now_ms < self._asked_ms + CATCH_UP_TIMEOUT_MS:
             return None
         if self._asked_ms is not None:
             self._turn += 1  # the previous peer did not respond
@@ -121,7 +121,7 @@ class CatchUp:
         hinted, self._hinted_by, self._poll_ms = self._hinted_by, None, None
         peer = hinted if hinted in peers and not self.behind else peers[self._turn % len(peers)]
         self.owing.add(peer)
-        return peer, AskBlocks(self.ledger.height + 1)
+        return peer, BlocksRequest(self.ledger.height + 1)
 
     def owes(self, peer: NodeId) -> bool:
         """Return whether `peer` has an outstanding block request, however old, and mark it as
@@ -144,7 +144,7 @@ class CatchUp:
             return None
         if self._asked_ms is None:
             return self._from_ms
-        return max(self._from_ms, self._asked_ms + PATIENCE_MS)
+        return max(self._from_ms, self._asked_ms + CATCH_UP_TIMEOUT_MS)
 
     @property
     def _from_ms(self) -> int:
@@ -268,7 +268,7 @@ def _check_known(raises: RaiseLevel) -> None:
     level = LEVELS.get(raises.level)
     if level is None:
         raise InvariantError(too_new(raises.level))
-    if raises.meaning != meaning_of(level):
+    if raises.meaning != level_digest(level):
         raise InvariantError(
             f"this release defines protocol level {raises.level} differently from the network. "
             "Install the release that the other members run. No data is damaged"

@@ -21,8 +21,8 @@ from msgspec import Struct
 from tallystick.network.proofs.checkpoints import (
     KEPT,
     Checkpoint,
-    KeptCheckpoint,
     Statement,
+    StoredCheckpoint,
     bitmap_of,
     check_checkpoint,
     is_due,
@@ -229,7 +229,7 @@ class Checkpoints:
         round_.done = True
         height = round_.statement.height
         step.pairs[schema.at_height(schema.CHECKPOINT, height)] = KEPT.encode(
-            KeptCheckpoint(checkpoint, lines)
+            StoredCheckpoint(checkpoint, lines)
         )
         if height > self._newest:
             self._newest = height

@@ -21,14 +21,14 @@ MB.
 
 
 @dataclass(slots=True)
-class EvidenceKept:
+class EvidenceStore:
     store: Store
     _counts: dict[tuple[int, int], int] = field(init=False)
     """Number of records per (signer, epoch)."""
 
     def __post_init__(self) -> None:
         self._counts = {}
-        for evidence in kept_in(self.store):
+        for evidence in stored_evidence(self.store):
             self._count(evidence)
 
     def keep(self, encoded: bytes, step: Step) -> None:
@@ -50,7 +50,7 @@ class EvidenceKept:
         self._counts[who] = self._counts.get(who, 0) + 1
 
 
-def kept_in(store: Store) -> list[Evidence]:
+def stored_evidence(store: Store) -> list[Evidence]:
     """Return all stored evidence, sorted by epoch, signer and position."""
     return [EVIDENCE.decode(value) for _, value in store.scan(schema.EVIDENCE)]
 

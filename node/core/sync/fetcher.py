@@ -13,16 +13,16 @@ from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.messages import (
     BODY_MESSAGE,
     CATCH_UP_MESSAGE,
-    AskBlockData,
-    AskBodies,
+    BlockDataRequest,
+    BodiesRequest,
 )
 from tallystick.node.core.peers import Peers
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
 def ask_for_missing(
-    judging: Judging,
+    judging: ProposalValidator,
     catch_up: CatchUp,
     is_on_its_way: Callable[[BodyId], bool],
     now_ms: int,
@@ -38,9 +38,9 @@ def ask_for_missing(
     if wants is not None:
         peer, ids, links = wants
         if ids:
-            step.send(Channel.BODIES, BODY_MESSAGE.encode(AskBodies(ids)), peer)
+            step.send(Channel.BODIES, BODY_MESSAGE.encode(BodiesRequest(ids)), peer)
         for link in links:
-            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(AskBlockData(link)), peer)
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(link)), peer)
     if catch_up.wants:
         asked = catch_up.ask(now_ms, peers.sources)
         if asked is not None:

@@ -26,7 +26,7 @@ from tallystick.network.proofs.receipts import (
     EpochStep,
     Outcome,
     Receipt,
-    is_second,
+    is_outcome_v2,
     item_of,
     receipt_of,
 )
@@ -49,7 +49,7 @@ from tallystick.node.core.ledger.non_inclusion import Absences, Finish
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import body_ids_of
 from tallystick.node.core.sync.block_ranges import run_from
-from tallystick.node.core.sync.evidence_store import kept_in
+from tallystick.node.core.sync.evidence_store import stored_evidence
 
 BLOCKS_REMEMBERED = 16
 """Number of recent blocks whose Merkle trees are cached. Most receipt requests are for recent
@@ -238,7 +238,7 @@ class LedgerReader:
             proven.outcomes.paths(indexes),
         )
         parts = [[Raw(outcomes[index]) for index in indexes], *paths]
-        if not is_second(outcomes[indexes[0]] if indexes else b""):
+        if not is_outcome_v2(outcomes[indexes[0]] if indexes else b""):
             return BUNDLE.encode((proven.proof, list(zip(*parts, strict=True))))
         findings = [findings_on(proven.record, index) for index in indexes]
         parts.append([Raw(each) if each else None for each in findings])
@@ -249,7 +249,7 @@ class LedgerReader:
 
         Each item includes the validator sets that lead to its epoch.
         """
-        found = kept_in(self._ledger.store)
+        found = stored_evidence(self._ledger.store)
         return [EvidenceFile(each, self._epochs_to(each.epoch)) for each in found]
 
     def block(self, height: int, /) -> BlockView | None:

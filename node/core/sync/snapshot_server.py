@@ -20,14 +20,14 @@ from tallystick.network.wire.ids import Height, NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import (
-    AskHorizon,
-    AskOutlines,
-    AskState,
     CatchUpMessage,
-    GiveHorizon,
-    NotNow,
+    HorizonRequest,
+    HorizonResponse,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
     StateGone,
+    StateRequest,
 )
 from tallystick.node.core.sync.block_outlines import outlines_from
 
@@ -101,7 +101,7 @@ class Snapshots:
 
     def answer(
         self,
-        asked: AskHorizon | AskOutlines | AskState,
+        asked: HorizonRequest | OutlinesRequest | StateRequest,
         peer: NodeId,
         ledger: Ledger,
         now_ms: int,
@@ -114,11 +114,11 @@ class Snapshots:
         wait_ms = max(self._free_ms, self._turn_ms.get(peer, 0)) - now_ms
         if wait_ms > 0:
             early = self._early[peer] = self._early.get(peer, 0) + 1
-            return NotNow(min(wait_ms, 60_000)) if early <= EARLY_MAX else None
+            return RetryLater(min(wait_ms, 60_000)) if early <= EARLY_MAX else None
         self._early[peer] = 0
-        if isinstance(asked, AskHorizon):
+        if isinstance(asked, HorizonRequest):
             return _horizon(ledger)
-        if isinstance(asked, AskOutlines):
+        if isinstance(asked, OutlinesRequest):
             run, read = outlines_from(ledger, asked, run_bytes_max)
             self._spend(read // BYTES_CHEAPER, peer, now_ms)
             return run
@@ -143,7 +143,9 @@ class Snapshots:
         self._free_ms = now_ms + cost_ms
         self._turn_ms[peer] = now_ms + cost_ms * active
 
-    def _state(self, asked: AskState, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
+    def _state(
+        self, asked: StateRequest, peer: NodeId, ledger: Ledger, now_ms: int
+    ) -> CatchUpMessage:
         if (asked.height, asked.number) == (0, 0):
             return self._begin(peer, ledger, now_ms)
         state = self._states.get(peer)
@@ -165,11 +167,11 @@ class Snapshots:
         """
         certificate = ledger.blocks.certificate
         if certificate is None or certificate.height != ledger.height or ledger.rows.unsaved:
-            return NotNow(100)
+            return RetryLater(100)
         self._states.pop(peer, None)
         self.sweep(now_ms)
         if len(self._states) >= STATES_MAX:
-            return NotNow(1_000)
+            return RetryLater(1_000)
         # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
         self._spend(bounds.STATE_CHUNK_BYTES, peer, now_ms)
@@ -194,7 +196,7 @@ class Snapshots:
         return state.newest
 
 
-def _horizon(ledger: Ledger) -> GiveHorizon:
+def _horizon(ledger: Ledger) -> HorizonResponse:
     horizon = ledger.blocks.horizon
     epochs = 0 if horizon is None else horizon.epoch
-    return GiveHorizon(horizon, tuple([ledger.step_to(epoch + 1) for epoch in range(epochs)]))
+    return HorizonResponse(horizon, tuple([ledger.step_to(epoch + 1) for epoch in range(epochs)]))

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, genesis_hash
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ports import Store
-from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.backup.manifest import (
     GENESIS,
     MANIFEST,
@@ -68,7 +68,7 @@ def restore(
     node's record of its votes.
     """
     with DataFolder(folder, keys) as held:
-        aside = Aside(held, "restore")
+        aside = StagingFolder(held, "restore")
         if held.has("ledger") and not aside.ready:
             raise OperationalError(
                 f"{folder} already has a ledger. To replace it, move it away first and keep "

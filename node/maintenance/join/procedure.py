@@ -15,12 +15,12 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
-from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, Sources
+from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
 from tallystick.node.maintenance.ports import Folder, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
-from tallystick.node.maintenance.prune.block_completion import Own, fill, fill_from_members
+from tallystick.node.maintenance.prune.block_completion import LocalBlocks, fill, fill_from_members
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import Damaged
 from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, silent
@@ -41,7 +41,7 @@ class Joined:
 async def join(
     folder: Path,
     genesis: Genesis,
-    sources: Sources,
+    sources: SnapshotSources,
     keys: Keys = (),
     progress: Progress = silent,
     *,
@@ -59,7 +59,7 @@ async def join(
 async def join_in(
     folder: Folder,
     genesis: Genesis,
-    sources: Sources,
+    sources: SnapshotSources,
     progress: Progress,
     signed: bool,
     check_vote: Verify,
@@ -73,7 +73,7 @@ async def join_in(
     archive files are contiguous with the existing ones. On `OperationalError`, the downloaded data
     is kept for the next attempt.
     """
-    aside = Aside(folder, "join")
+    aside = StagingFolder(folder, "join")
     if folder.has("ledger") and not aside.ready:
         if aside.exists:
             raise OperationalError(
@@ -94,7 +94,7 @@ async def join_in(
     fetcher = SnapshotFetcher(genesis, target, sources, progress, check_vote)
     try:
         height = await _filled(fetcher, aside, archive)
-        report = _looked(target, genesis, progress, check_vote) if height else None
+        report = _verify_download(target, genesis, progress, check_vote) if height else None
     finally:
         target.close()
     if report is None:
@@ -112,7 +112,7 @@ async def join_in(
     return Joined(report.height, report.state_root, fetcher.dropped)
 
 
-async def _filled(fetcher: SnapshotFetcher, aside: Aside, archive: Archive | None) -> int:
+async def _filled(fetcher: SnapshotFetcher, aside: StagingFolder, archive: Archive | None) -> int:
     """Download the snapshot and return its height. If there is an archive, also load the blocks'
     transactions.
 
@@ -120,7 +120,7 @@ async def _filled(fetcher: SnapshotFetcher, aside: Aside, archive: Archive | Non
     """
     target = fetcher.target
     archived = ArchivedBlocks(archive) if archive is not None and archive.has_files else None
-    fetcher.own = None if archived is None else Own(None, archived)
+    fetcher.own = None if archived is None else LocalBlocks(None, archived)
     try:
         height = await fetcher.run()
         if height and archive is not None:
@@ -136,7 +136,7 @@ async def _filled(fetcher: SnapshotFetcher, aside: Aside, archive: Archive | Non
         ) from None
 
 
-def _looked(
+def _verify_download(
     target: WritableStore, genesis: Genesis, progress: Progress, check_vote: Verify
 ) -> Report:
     return verify(target, genesis, Depth.MERKLE, progress, check_vote=check_vote)

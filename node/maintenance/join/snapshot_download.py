@@ -22,20 +22,20 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import (
-    AskHorizon,
-    AskOutlines,
-    AskState,
     BelowSnapshot,
     CatchUpMessage,
-    GiveHorizon,
-    NotNow,
+    HorizonRequest,
+    HorizonResponse,
     Outlines,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
     StateGone,
+    StateRequest,
 )
-from tallystick.node.maintenance.join.snapshot_import import Snapshot, TooLate
+from tallystick.node.maintenance.join.snapshot_import import BoundaryTooRecent, SnapshotBuilder
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.prune.block_completion import Own
+from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.checked_reads import Damaged
 from tallystick.node.maintenance.verify.findings import Progress, silent
 
@@ -61,7 +61,7 @@ HEIGHT_MAX = 2**63 - 1
 _log = structlog.get_logger("join")
 
 
-class Sources(Protocol):
+class SnapshotSources(Protocol):
     """The validators from which a snapshot can be requested."""
 
     async def members(self) -> list[NodeId]:
@@ -81,11 +81,11 @@ class SnapshotFetcher:
 
     genesis: Genesis
     target: WritableStore
-    sources: Sources
+    sources: SnapshotSources
     progress: Progress = silent
     verify: Verify = verify_vote
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
-    own: Own | None = None
+    own: LocalBlocks | None = None
     """What remains of this node's ledger. The new ledger starts at the same height and uses it for
     blocks that the validators have pruned.
     """
@@ -104,14 +104,14 @@ class SnapshotFetcher:
         """
         if self.target.get(schema.FINAL) is not None:
             return int.from_bytes((self.target.get(schema.FINAL) or b"")[:8], "big")
-        made = Snapshot(self.genesis, self.target, self.verify)
+        made = SnapshotBuilder(self.genesis, self.target, self.verify)
         while True:
             source = await self._resumed(made)
             try:
                 if source is None:
-                    source = await self._begun(made)
-            except TooLate as late:
-                self._begin_elsewhere(made, late)
+                    source = await self._start_state_download(made)
+            except BoundaryTooRecent as late:
+                self._abandon_boundary(made, late)
                 continue
             if source is None:
                 return 0
@@ -120,7 +120,7 @@ class SnapshotFetcher:
 
     # Blocks
 
-    async def _begin_at_own(self, made: Snapshot, own: Own) -> None:
+    async def _begin_at_own(self, made: SnapshotBuilder, own: LocalBlocks) -> None:
         """Start where this node's old ledger started, or else just above its archive, so that
         future archive files are contiguous with the existing ones.
         """
@@ -137,12 +137,12 @@ class SnapshotFetcher:
             for peer in await self.sources.members():
                 with suppress(Refused):
                     made.begin(horizon, steps)
-                    answer = await self._asked(peer, AskOutlines(made.height + 1, HEIGHT_MAX))
+                    answer = await self._asked(peer, OutlinesRequest(made.height + 1, HEIGHT_MAX))
                     if isinstance(answer, Outlines) and made.take_outlines(answer):
                         return
         made.begin(None)
 
-    async def _steps_to(self, epoch: int, own: Own) -> list[Sequence[EpochStep]]:
+    async def _steps_to(self, epoch: int, own: LocalBlocks) -> list[Sequence[EpochStep]]:
         """Return candidate histories of validator set changes up to `epoch`, first from the local
         disk and then from peers.
         """
@@ -150,12 +150,12 @@ class SnapshotFetcher:
         if (steps := own.steps(epoch)) is not None:
             found.append(steps)
         for peer in await self.sources.members() if epoch else []:
-            answer = await self._asked(peer, AskHorizon())
-            if isinstance(answer, GiveHorizon) and len(answer.epochs) >= epoch:
+            answer = await self._asked(peer, HorizonRequest())
+            if isinstance(answer, HorizonResponse) and len(answer.epochs) >= epoch:
                 found.append(answer.epochs[:epoch])
         return found
 
-    def _take_own(self, made: Snapshot, whole_from: int) -> bool:
+    def _take_own(self, made: SnapshotBuilder, whole_from: int) -> bool:
         """Load blocks below `whole_from` from local storage. Return False if the next block is
         unavailable.
         """
@@ -169,19 +169,19 @@ class SnapshotFetcher:
                 break
         return made.height > before
 
-    async def _begin_at_horizon(self, made: Snapshot) -> bool:
+    async def _begin_at_horizon(self, made: SnapshotBuilder) -> bool:
         """Start at the pruning boundary of an honest validator and download the first blocks.
         Return False if no validator supplies valid blocks.
 
         A faulty validator may report a boundary that is too high or too low. The number of
         tolerated faults is unknown until the current validator set is known, so a boundary that
-        turns out to be too high is abandoned later (`_begin_elsewhere`).
+        turns out to be too high is abandoned later (`_abandon_boundary`).
         """
-        given: list[tuple[int, NodeId, GiveHorizon]] = []
+        given: list[tuple[int, NodeId, HorizonResponse]] = []
         for peer in await self.sources.members():
             if peer not in self.dropped and peer not in self._silent:
-                answer = await self._asked(peer, AskHorizon())
-                if isinstance(answer, GiveHorizon):
+                answer = await self._asked(peer, HorizonRequest())
+                if isinstance(answer, HorizonResponse):
                     first = 1 if answer.horizon is None else answer.horizon.first
                     given.append((first, peer, answer))
         given.sort(key=lambda each: each[:2], reverse=True)
@@ -190,7 +190,7 @@ class SnapshotFetcher:
         for first, peer, answer in given[likely:] + given[:likely][::-1]:
             try:
                 made.begin(answer.horizon, answer.epochs)
-                run = await self._asked(peer, AskOutlines(first, HEIGHT_MAX))
+                run = await self._asked(peer, OutlinesRequest(first, HEIGHT_MAX))
                 if isinstance(run, Outlines) and made.take_outlines(run):
                     self._horizon_from = None if answer.horizon is None else peer
                     return True
@@ -199,7 +199,7 @@ class SnapshotFetcher:
             made.begin(None)
         return False
 
-    def _begin_elsewhere(self, made: Snapshot, late: TooLate) -> None:
+    def _abandon_boundary(self, made: SnapshotBuilder, late: BoundaryTooRecent) -> None:
         """Discard a download that started at too high a pruning boundary, and drop the validator
         that supplied the boundary.
         """
@@ -214,7 +214,7 @@ class SnapshotFetcher:
         self._horizon_from = None
         made.start_over()
 
-    async def _outlines(self, made: Snapshot, anchor: Certificate | None) -> None:
+    async def _outlines(self, made: SnapshotBuilder, anchor: Certificate | None) -> None:
         """Download block outlines up to `anchor` or, if it is None, until no validator has more."""
         last = HEIGHT_MAX if anchor is None else anchor.height
         passed = set(self._silent) if made.height else set()
@@ -234,12 +234,12 @@ class SnapshotFetcher:
                 return
 
     async def _outlines_of(
-        self, peer: NodeId, made: Snapshot, anchor: Certificate | None, pruned: set[NodeId]
+        self, peer: NodeId, made: SnapshotBuilder, anchor: Certificate | None, pruned: set[NodeId]
     ) -> bool:
         """Request the next block outlines from one validator. Return False if it supplied no valid
         ones.
         """
-        asked = AskOutlines(made.height + 1, HEIGHT_MAX if anchor is None else anchor.height)
+        asked = OutlinesRequest(made.height + 1, HEIGHT_MAX if anchor is None else anchor.height)
         answer = await self._asked(peer, asked)
         if isinstance(answer, BelowSnapshot):
             return await self._past_pruned(peer, made, answer.whole_from, pruned)
@@ -259,7 +259,7 @@ class SnapshotFetcher:
         return count > 0
 
     async def _past_pruned(
-        self, peer: NodeId, made: Snapshot, whole_from: int, pruned: set[NodeId]
+        self, peer: NodeId, made: SnapshotBuilder, whole_from: int, pruned: set[NodeId]
     ) -> bool:
         """Handle a validator that has pruned the next blocks, by loading them locally or starting
         at the validators' pruning boundary.
@@ -276,7 +276,7 @@ class SnapshotFetcher:
             pruned.add(peer)
             if not {*await self.sources.members()} - {*self.dropped} - pruned:
                 if self.own is not None:
-                    raise TooLate(f"no validator has block {made.height + 1}")
+                    raise BoundaryTooRecent(f"no validator has block {made.height + 1}")
                 raise Damaged(f"the validators no longer have blocks below {whole_from}")
         self._failed()
         return False
@@ -296,7 +296,7 @@ class SnapshotFetcher:
 
     # State
 
-    async def _resumed(self, made: Snapshot) -> NodeId | None:
+    async def _resumed(self, made: SnapshotBuilder) -> NodeId | None:
         """Return the validator that was serving an interrupted state download, if it is still
         connected.
         """
@@ -310,7 +310,7 @@ class SnapshotFetcher:
         made.drop_state()
         return None
 
-    async def _begun(self, made: Snapshot) -> NodeId | None:
+    async def _start_state_download(self, made: SnapshotBuilder) -> NodeId | None:
         """Download all block outlines and start downloading the latest state. Return the validator
         that serves it, or None if no validator has a block.
         """
@@ -325,11 +325,11 @@ class SnapshotFetcher:
             elif not self._silent:  # an unresponsive validator may have blocks
                 return None
 
-    async def _state_of(self, peer: NodeId, made: Snapshot) -> bool:
+    async def _state_of(self, peer: NodeId, made: SnapshotBuilder) -> bool:
         """Start a state download from one validator and fetch the blocks up to its height. Return
         False if it offers no valid state.
         """
-        answer = await self._asked(peer, AskState(0, 0))
+        answer = await self._asked(peer, StateRequest(0, 0))
         certificate = answer.certificate if isinstance(answer, StateChunk) else None
         if not isinstance(answer, StateChunk) or certificate is None:
             self._failed()
@@ -351,14 +351,14 @@ class SnapshotFetcher:
         _log.info("takes the state", source=peer, height=made.height)
         return True
 
-    async def _rows(self, made: Snapshot, source: NodeId) -> bool:
+    async def _rows(self, made: SnapshotBuilder, source: NodeId) -> bool:
         """Download the state chunks from `source`. Return False if the state download must be
         restarted.
         """
         silent_once = False
         while (taking := made.taking) is not None:
             _, height, number = taking
-            answer = await self._asked(source, AskState(height, number))
+            answer = await self._asked(source, StateRequest(height, number))
             if not isinstance(answer, StateChunk):
                 self._failed()
                 if isinstance(answer, StateGone) or silent_once:
@@ -390,7 +390,7 @@ class SnapshotFetcher:
             answer = await self.sources.ask(peer, question)
             if answer is None:
                 return None
-            if not isinstance(answer, NotNow):
+            if not isinstance(answer, RetryLater):
                 self._silent.remove(peer)
                 return answer
             wait_ms = min(max(PAUSE_MS_MIN, answer.wait_ms), WAITED_MS_MAX)

@@ -62,7 +62,7 @@ ROWS_DELETED_AT_ONCE = 4_096
 """Rows deleted per write when discarding a state."""
 
 
-class TooLate(Damaged):
+class BoundaryTooRecent(Damaged):
     """Raised when the ledger starts at a pruning boundary that is valid but higher than that of any
     honest validator.
     """
@@ -91,7 +91,7 @@ _NOBODY = 2**16
 _PROGRESS = Codec(_Progress, bytes_max=64 * 1024)
 
 
-class Snapshot:
+class SnapshotBuilder:
     """A ledger being built from a snapshot. `take_outlines` and `take_rows` raise `Refused` for
     invalid data and store none of it.
     """
@@ -118,14 +118,14 @@ class Snapshot:
         elif (at := _PROGRESS.decode(stored)).source == _NOBODY:
             self.start_over()
         else:
-            self._go_on(at)
+            self._resume(at)
 
     def _begin_empty(self) -> None:
         self._at = _Progress(0, 0, None, 0, 0, 0)
         self._write({schema.at_height(schema.LINK, 0): self.genesis_link})
 
     def start_over(self) -> None:
-        """Discard all downloaded data. If this is interrupted, the next `Snapshot` on the same
+        """Discard all downloaded data. If this is interrupted, the next `SnapshotBuilder` on the same
         target finishes it.
         """
         self._at = _Progress(0, 0, None, _NOBODY, 0, 0)
@@ -144,7 +144,7 @@ class Snapshot:
                 return
             self._target.write([gone])
 
-    def _go_on(self, at: _Progress) -> None:
+    def _resume(self, at: _Progress) -> None:
         """Resume an earlier download. Its data was verified before being written, and the final
         verification checks it again.
         """
@@ -176,7 +176,7 @@ class Snapshot:
             self._epochs.follow(step)
             pairs[schema.at_height(schema.EPOCH, step.members.epoch)] = EPOCH_STEP.encode(step)
         if len(epochs) != horizon.epoch or len(pairs) != 1 + horizon.epoch:
-            raise _false(
+            raise _bad_proof(
                 f"the validator sets up to block {horizon.header.height} are missing or "
                 "inconsistent"
             )
@@ -205,13 +205,15 @@ class Snapshot:
             blocks = blocks[: max(0, anchor.height - self.height)]
             certificate = anchor
         if not blocks or certificate is None:
-            raise _false(f"blocks up to {ends} have no quorum certificate")
+            raise _bad_proof(f"blocks up to {ends} have no quorum certificate")
         link = self._chained(blocks)
         if (certificate.height, certificate.link) != (blocks[-1].header.height, link):
-            raise _false(f"the quorum certificate does not match block {blocks[-1].header.height}")
+            raise _bad_proof(
+                f"the quorum certificate does not match block {blocks[-1].header.height}"
+            )
         self.check(certificate)
         if self._beginning and (fault := self._beginning[0].fault(blocks[0].header)) is not None:
-            raise _false(f"invalid pruning boundary: {fault}")
+            raise _bad_proof(f"invalid pruning boundary: {fault}")
         self._keep(blocks, certificate, answer.opens)
         return len(blocks)
 
@@ -223,9 +225,9 @@ class Snapshot:
         for height, block in enumerate(blocks, self.height + 1):
             header = block.header
             if header.height != height or header.parent_link != link:
-                raise _false(f"block {height} does not extend the previous block")
+                raise _bad_proof(f"block {height} does not extend the previous block")
             if header.epoch != self.epoch:
-                raise _false(f"block {height} belongs to a different epoch")
+                raise _bad_proof(f"block {height} belongs to a different epoch")
             link = link_of(header, block.result)
         return link
 
@@ -259,7 +261,7 @@ class Snapshot:
         epoch = self.epoch
         if last.result.next_epoch != NO_CHANGE:
             if opens is None:
-                raise _false(f"the validator set after block {last.header.height} is missing")
+                raise _bad_proof(f"the validator set after block {last.header.height} is missing")
             step = EpochStep(last.header, last.result, certificate, opens)
             self._epochs.follow(step)
             epoch += 1
@@ -288,23 +290,23 @@ class Snapshot:
         window entries the source has pruned.
         """
         if (certificate.height, certificate.link) != (self.height, self.link):
-            raise _false(f"the offered state is not for block {self.height}")
+            raise _bad_proof(f"the offered state is not for block {self.height}")
         if any(key != schema.WINDOWS_FROM or len(value) != 16 for key, value in rows):
-            raise _false("the first state chunk contains unexpected rows")
+            raise _bad_proof("the first state chunk contains unexpected rows")
         self._check_early_enough()
         self.drop_state()
         self._at = replace(self._at, certificate=certificate, source=source, number=1, rows=0)
         self._write(dict(rows))
 
     def _check_early_enough(self) -> None:
-        """Raise `TooLate` if blocks below the pruning boundary may have used ids that are still
+        """Raise `BoundaryTooRecent` if blocks below the pruning boundary may have used ids that are still
         reserved, because this node could not detect their reuse.
         """
         horizon = horizon_of(self._target)
         time_ms = read_block(self._target, self.height).header.time_ms
         since_ms = reserved_since_ms(time_ms, self._genesis.parameters)
         if horizon is not None and horizon.header.time_ms >= since_ms:
-            raise TooLate(
+            raise BoundaryTooRecent(
                 f"the snapshot starts at block {horizon.first}, too late to cover all reserved ids"
             )
 
@@ -317,22 +319,22 @@ class Snapshot:
             at.certificate is not None, "received state rows before the state download was started"
         )
         if (chunk.height, chunk.number) != (self.height, at.number):
-            raise _false(
+            raise _bad_proof(
                 f"chunk {chunk.number} of height {chunk.height} is not the requested chunk"
             )
         rows = dict(chunk.rows)
         if not chunk.last and not rows:
-            raise _false(f"chunk {chunk.number} is empty but is not the last chunk")
+            raise _bad_proof(f"chunk {chunk.number} is empty but is not the last chunk")
         count = at.rows + len(rows)
         if len(rows) != len(chunk.rows) or count > self._rows_max:
-            raise _false(
+            raise _bad_proof(
                 f"chunk {chunk.number} has duplicate rows or exceeds the row limit for the state"
             )
         for key, value in rows.items():
             if key[:1] not in STATE_TABLES:
-                raise _false(f"row {key.hex()} does not belong to a state table")
+                raise _bad_proof(f"row {key.hex()} does not belong to a state table")
             if (fault := row_fault(key, value, self._genesis.engine)) is not None:
-                raise _false(f"row {key.hex()} {fault}")
+                raise _bad_proof(f"row {key.hex()} {fault}")
         self._at = replace(at, number=at.number + 1, rows=count)
         self._write({**rows})
         return chunk.last
@@ -372,7 +374,7 @@ class Snapshot:
             check_windows(self._target, entries, findings)
         if findings.found:
             self.drop_state()
-            raise _false(findings.found[0].sentence())
+            raise _bad_proof(findings.found[0].sentence())
         height = self.height.to_bytes(8, "big")
         pairs: Pairs = {
             schema.FINAL: height + self.link,
@@ -382,5 +384,5 @@ class Snapshot:
         self._target.write([pairs])
 
 
-def _false(what: str) -> Refused:
+def _bad_proof(what: str) -> Refused:
     return Refused(RejectReason.BAD_PROOF, what)

@@ -36,7 +36,7 @@ _NAME: Final = re.compile(r"blocks-([0-9]{16})-([0-9]{16})(?:-[0-9]+)?\.seg")
 
 
 @dataclass(frozen=True, slots=True)
-class Archived:
+class ArchiveFile:
     """An archive file and the range of heights in its name."""
 
     path: Path
@@ -81,7 +81,7 @@ class Archive:
         """Whether the folder exists and holds any archive file."""
         return self.folder.is_dir() and bool(self.files())
 
-    def files(self) -> list[Archived]:
+    def files(self) -> list[ArchiveFile]:
         """Return the archive files in descending order of first height, then of last height."""
         try:
             names = [(path, _NAME.fullmatch(path.name)) for path in self.folder.iterdir()]
@@ -89,10 +89,10 @@ class Archive:
             raise OperationalError(
                 f"cannot read the archive {self.folder}: {error.strerror}"
             ) from None
-        found = [Archived(path, int(told[1]), int(told[2])) for path, told in names if told]
+        found = [ArchiveFile(path, int(told[1]), int(told[2])) for path, told in names if told]
         return sorted(found, key=lambda file: (file.first, file.last, file.path), reverse=True)
 
-    def rows(self, file: Archived) -> list[Row]:
+    def rows(self, file: ArchiveFile) -> list[Row]:
         """Return the rows of an archive file. Raises `OperationalError` if the file was modified or
         truncated, or its key is unavailable.
         """
@@ -156,7 +156,7 @@ class ArchivedBlocks:
                 except Damaged as damaged:
                     self.unread[file.path] = f"{file.path}: block {height} {damaged}"
 
-    def _rows(self, file: Archived) -> dict[bytes, bytes]:
+    def _rows(self, file: ArchiveFile) -> dict[bytes, bytes]:
         found = self._open.pop(file.path, None)
         if found is None:
             try:

@@ -25,7 +25,7 @@ from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.unarchive import (
     contents_of,
     gaps_below,
-    rows_back,
+    rows_to_restore,
     unreadable,
 )
 from tallystick.node.maintenance.verify.checked_reads import Damaged
@@ -78,7 +78,7 @@ def check_archive(
         if file.path in unread or file.first >= first or file.last < first - 1:
             continue
         try:
-            pairs = rows_back(above, genesis, file, archive.rows(file), check_vote)
+            pairs = rows_to_restore(above, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
             unread[file.path] = str(error)
             continue

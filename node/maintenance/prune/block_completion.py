@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of, whole_from
-from tallystick.node.core.messages import AskBlocks, Blocks, CatchUpMessage, Outlines
+from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.core.sync.block_outlines import is_whole, outline_of
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
@@ -35,7 +35,7 @@ from tallystick.node.maintenance.verify.findings import Progress, silent
 STEP_BLOCKS: Final = 64
 """Blocks per request, working downwards. The range shrinks if no validator has all of it."""
 
-ASKED_TWICE: Final = 2
+ATTEMPTS_PER_VALIDATOR: Final = 2
 """Attempts per validator. One that was rate limiting should have capacity again by the second
 attempt.
 """
@@ -48,7 +48,7 @@ transactions.
 """
 
 
-class Own:
+class LocalBlocks:
     """The blocks that remain in a node's local ledger and archive, possibly damaged. Callers must
     verify them against certificates.
     """
@@ -152,7 +152,7 @@ def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[
         if is_whole(record):
             continue
         bodies = next(
-            (each.bodies for each in find(height) if _are_all_of(each.bodies, record)), None
+            (each.bodies for each in find(height) if _match_tx_root(each.bodies, record)), None
         )
         if bodies is None:
             lacking.append(height)
@@ -171,7 +171,7 @@ def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[
     return lacking
 
 
-def _are_all_of(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
+def _match_tx_root(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
     """Return whether `bodies` are exactly the transactions of the certified block."""
     if len(bodies) != len(outline.bodies) or not all(bodies):
         return False
@@ -183,8 +183,8 @@ def _whole_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, 
     return key, _encode(replace(outline, bodies=bodies))
 
 
-class Members(Protocol):
-    """The subset of `fetching.Sources` that this module uses."""
+class BlockSources(Protocol):
+    """The subset of `fetching.SnapshotSources` that this module uses."""
 
     async def members(self) -> list[NodeId]: ...
 
@@ -192,7 +192,7 @@ class Members(Protocol):
 
 
 async def fill_from_members(
-    store: WritableStore, sources: Members, progress: Progress = silent
+    store: WritableStore, sources: BlockSources, progress: Progress = silent
 ) -> list[int]:
     """Download the transactions for block outlines from validators, highest first, and return the
     completed heights.
@@ -222,7 +222,7 @@ async def fill_from_members(
 
 
 async def _fill_up_to(
-    store: WritableStore, sources: Members, begin: int, top: int, came: list[int]
+    store: WritableStore, sources: BlockSources, begin: int, top: int, came: list[int]
 ) -> bool:
     """Complete the blocks from `begin` to `top`, using as many requests as needed. Return False if
     no validator has the remaining blocks.
@@ -236,7 +236,9 @@ async def _fill_up_to(
     return True
 
 
-async def _fill_from_one(store: WritableStore, sources: Members, begin: int, top: int) -> list[int]:
+async def _fill_from_one(
+    store: WritableStore, sources: BlockSources, begin: int, top: int
+) -> list[int]:
     """Complete consecutive blocks from `begin` with one validator's response, and return their
     heights. The list is empty if no validator has them.
     """
@@ -244,8 +246,8 @@ async def _fill_from_one(store: WritableStore, sources: Members, begin: int, top
     # Rotate through the validators, because each limits its bytes per second and ignores excess
     # requests.
     turn = begin % len(members) if members else 0
-    for peer in (members[turn:] + members[:turn]) * ASKED_TWICE:
-        answer = await sources.ask(peer, AskBlocks(Height(begin)))
+    for peer in (members[turn:] + members[:turn]) * ATTEMPTS_PER_VALIDATOR:
+        answer = await sources.ask(peer, BlocksRequest(Height(begin)))
         if not isinstance(answer, Blocks):
             continue
         pairs: Pairs = {}
@@ -253,7 +255,7 @@ async def _fill_from_one(store: WritableStore, sources: Members, begin: int, top
         for height, block in enumerate(answer.blocks[: top - begin + 1], begin):
             outline = read_block(store, height)
             if not is_whole(outline):
-                if not _are_all_of(block.bodies, outline):
+                if not _match_tx_root(block.bodies, outline):
                     break
                 key, value = _whole_row(outline, block.bodies)
                 pairs[key] = value

@@ -23,21 +23,21 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import next_piece, next_windows
+from tallystick.node.maintenance.prune.pruner import next_prunable_range, next_windows
 
-REST: Final = 4
+PAUSE_FACTOR: Final = 4
 """Pause after each block range, as a multiple of its processing time. Pruning thus uses a fifth of
 a core; full load requires a twentieth.
 """
-PACE: Final = 2
-"""Minimum ratio of pruning speed to block production speed. It overrides `REST`, because on an
+PRUNE_SPEED_RATIO_MIN: Final = 2
+"""Minimum ratio of pruning speed to block production speed. It overrides `PAUSE_FACTOR`, because on an
 overloaded machine a fifth of a core is not enough and the disk would fill.
 """
-GATHER: Final = 32
+IDLE_PAUSE_DIVISOR: Final = 32
 """The maximum payment validity divided by this is the pause when nothing is left to prune (45
 minutes for one day). Without it, every block would get its own archive file.
 """
-TROUBLE_S: Final = 60.0
+ERROR_PAUSE_S: Final = 60.0
 """Pause after an error, such as a full archive disk."""
 
 STEP_S: Final = 0.02
@@ -47,7 +47,7 @@ _log = structlog.get_logger("pruning")
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class PendingDeletions:
     """Rows that are ready to be pruned from the ledger, grouped into one step per write."""
 
     read_at: int
@@ -63,7 +63,7 @@ class Pruner:
 
     def __init__(
         self,
-        next_gone: Callable[[], Gone | None],
+        next_gone: Callable[[], PendingDeletions | None],
         forget: Callable[[Pairs, int], None],
         gather_s: float,
     ) -> None:
@@ -104,10 +104,10 @@ class Pruner:
             gone = await asyncio.to_thread(self._next_gone)
         except OperationalError as error:
             _log.error("not pruned", error=str(error))
-            return TROUBLE_S
+            return ERROR_PAUSE_S
         except Exception:  # noqa: BLE001  # if this went unreported, the disk would fill
             _log.exception("not pruned")
-            return TROUBLE_S
+            return ERROR_PAUSE_S
         if gone is None:
             return self._gather_s
         took_s = time.monotonic() - began_s
@@ -117,8 +117,8 @@ class Pruner:
                 break
         if gone.is_all:
             return self._gather_s
-        due_s = began_s + gone.came_in_s / PACE - time.monotonic()
-        return max(0.0, min(REST * took_s, due_s))
+        due_s = began_s + gone.came_in_s / PRUNE_SPEED_RATIO_MIN - time.monotonic()
+        return max(0.0, min(PAUSE_FACTOR * took_s, due_s))
 
     async def _stopped_within(self, seconds: float) -> bool:
         with suppress(TimeoutError):
@@ -132,20 +132,22 @@ def archiving(
     archive: Callable[[], Archive],
     keep_ms: int,
     may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
-) -> Callable[[], Gone | None]:
+) -> Callable[[], PendingDeletions | None]:
     """Build the `next_gone` callback for `Pruner`. `archive` returns the archive with the current
-    encryption key. See `next_piece` for the other arguments.
+    encryption key. See `next_prunable_range` for the other arguments.
     """
 
-    def next_gone() -> Gone | None:
+    def next_gone() -> PendingDeletions | None:
         windows = next_windows(store, genesis)
         if windows:
-            return Gone(0, windows)
-        piece = next_piece(store, genesis, keep_ms, may_be_retaken)
+            return PendingDeletions(0, windows)
+        piece = next_prunable_range(store, genesis, keep_ms, may_be_retaken)
         if piece is None:
             return None
         archive().keep(piece.first, piece.last, piece.rows)
         _log.debug("archived", first=piece.first, last=piece.last)
-        return Gone(piece.read_at, piece.steps, not piece.is_full, piece.span_ms / 1_000)
+        return PendingDeletions(
+            piece.read_at, piece.steps, not piece.is_full, piece.span_ms / 1_000
+        )
 
     return next_gone

@@ -62,7 +62,7 @@ certified.
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class PrunableRange:
     """A range of blocks that can be pruned, about one segment in size."""
 
     read_at: int
@@ -96,12 +96,12 @@ class Pruned:
     """After a restore, one message per gap and per damaged file."""
 
 
-def next_piece(
+def next_prunable_range(
     store: Store,
     genesis: Genesis,
     keep_ms: int = 0,
     may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
-) -> Piece | None:
+) -> PrunableRange | None:
     """Return the oldest range of blocks that can be pruned, or None.
 
     Blocks younger than `keep_ms` are always kept. `may_be_retaken` reports whether ids used at a
@@ -120,7 +120,7 @@ def next_piece(
     horizon = horizon_of(store)
     rows = [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
     first = at = first_of(store)
-    leaving = _Leaving(store, horizon, may_be_retaken)
+    leaving = _DeletionSteps(store, horizon, may_be_retaken)
     times_ms: list[int] = []
     size = 0
     while at <= height and size < SEGMENT_BYTES:
@@ -144,7 +144,7 @@ def next_piece(
     if at == first:
         return None
     span_ms = times_ms[-1] - times_ms[0]
-    return Piece(final, first, at - 1, rows, leaving.end(), span_ms, size >= SEGMENT_BYTES)
+    return PrunableRange(final, first, at - 1, rows, leaving.end(), span_ms, size >= SEGMENT_BYTES)
 
 
 def next_windows(store: Store, genesis: Genesis) -> list[Pairs]:
@@ -190,7 +190,7 @@ def prune(
     progress made so far is kept.
     """
     begin, files = first_of(store), 0
-    while (piece := next_piece(store, genesis, keep_ms)) is not None:
+    while (piece := next_prunable_range(store, genesis, keep_ms)) is not None:
         archive.keep(piece.first, piece.last, piece.rows)
         files += 1
         for pairs in piece.steps:
@@ -203,7 +203,7 @@ def prune(
     return Pruned(first, first - begin, files)
 
 
-class _Leaving:
+class _DeletionSteps:
     """Groups the deletions for pruned blocks into steps. Each step ends at a block and advances the
     pruning boundary to it.
     """

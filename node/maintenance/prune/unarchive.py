@@ -34,10 +34,10 @@ from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.core.sync.block_outlines import check_outline, is_whole, outline_of, rows_of
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.prune.archive import Archive, Archived, ArchivedBlocks
+from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks, ArchiveFile
 from tallystick.node.maintenance.prune.block_completion import fill
 from tallystick.node.maintenance.prune.pruner import Pruned
-from tallystick.node.maintenance.verify.chain_checks import Walk
+from tallystick.node.maintenance.verify.chain_checks import ChainVerifier
 from tallystick.node.maintenance.verify.checked_reads import Damaged, block_record, read_block
 from tallystick.node.maintenance.verify.findings import Findings, Progress, silent
 from tallystick.node.maintenance.verify.validator_sets import Epochs
@@ -46,7 +46,7 @@ from tallystick.node.storage.memory_store import MemoryStore
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def put_back(
+def restore_blocks(
     store: WritableStore,
     genesis: Genesis,
     archive: Archive,
@@ -66,7 +66,7 @@ def put_back(
         if file.first >= first or file.last < first - 1:
             continue  # already present, or there is a gap above it
         try:
-            pairs = rows_back(store, genesis, file, archive.rows(file), check_vote)
+            pairs = rows_to_restore(store, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
             unread[file.path] = str(error)
             continue  # another file may have its blocks, too
@@ -75,7 +75,7 @@ def put_back(
         progress("put back", begin - file.first, begin)
     first, archived = first_of(store), ArchivedBlocks(archive)
     outlines = fill(store, archived.find, progress)
-    put_back_windows(store, genesis)
+    restore_windows(store, genesis)
     unread |= unreadable(archive, first, unread) | archived.unread
     lacking = [*unread.values(), *gaps_below(archive, first, unread)]
     if first > 1:
@@ -83,8 +83,10 @@ def put_back(
             (file.first for file in archive.files() if file.path not in unread), default=first
         )
         below = min(first, begins) - 1
-        lacking += [told_heights(1, below, f"not in any file of {archive.folder}")] if below else []
-    lacking += told_without(outlines, archive)
+        lacking += (
+            [describe_heights(1, below, f"not in any file of {archive.folder}")] if below else []
+        )
+    lacking += describe_missing_transactions(outlines, archive)
     return Pruned(first, begin - first, files, tuple(lacking))
 
 
@@ -113,13 +115,13 @@ def gaps_below(archive: Archive, first: int, unread: Container[Path]) -> Iterato
         if file.path in unread or file.first >= first:
             continue
         if file.last < first - 1:
-            yield told_heights(
+            yield describe_heights(
                 file.last + 1, first - 1, f"not in any readable file of {archive.folder}"
             )
         first = file.first
 
 
-def told_without(outlines: Sequence[int], archive: Archive) -> Iterator[str]:
+def describe_missing_transactions(outlines: Sequence[int], archive: Archive) -> Iterator[str]:
     """Yield a message for each range of blocks stored without transactions. `outlines` are their
     heights, highest first.
     """
@@ -128,16 +130,16 @@ def told_without(outlines: Sequence[int], archive: Archive) -> Iterator[str]:
     for at, height in enumerate(outlines):
         last = height if last is None else last
         if at + 1 == len(outlines) or outlines[at + 1] != height - 1:
-            yield told_heights(height, last, why)
+            yield describe_heights(height, last, why)
             last = None
 
 
-def told_heights(first: int, last: int, what: str) -> str:
+def describe_heights(first: int, last: int, what: str) -> str:
     return f"block {first} is {what}" if first == last else f"blocks {first} to {last} are {what}"
 
 
-def rows_back(
-    store: Store, genesis: Genesis, file: Archived, rows: list[Row], check_vote: Verify
+def rows_to_restore(
+    store: Store, genesis: Genesis, file: ArchiveFile, rows: list[Row], check_vote: Verify
 ) -> Pairs:
     """Verify an archive file and return the ledger rows that restore it. Raises `OperationalError`
     unless its blocks are certified by a quorum and lead up to the ledger's first block.
@@ -162,7 +164,7 @@ def rows_back(
     return pairs | {schema.HORIZON: None if horizon is None else HORIZON.encode(horizon)}
 
 
-def contents_of(file: Archived, rows: list[Row]) -> tuple[Horizon | None, list[BlockRecord]]:
+def contents_of(file: ArchiveFile, rows: list[Row]) -> tuple[Horizon | None, list[BlockRecord]]:
     """Return an archive file's pruning boundary and blocks. Raises `Damaged` if the blocks do not
     match the file name.
     """
@@ -217,7 +219,7 @@ def _walk(
     genesis_link = schema.at_height(schema.LINK, 0)
     alone.write([{genesis_link: store.get(genesis_link)}])
     findings = Findings()
-    walk = Walk(alone, genesis, Epochs(genesis, check_vote), findings, merkle=True)
+    walk = ChainVerifier(alone, genesis, Epochs(genesis, check_vote), findings, merkle=True)
     walk.horizon = horizon
     walk.whole_from = records[-1].header.height + 1  # outlines may be among them
     walk.run(range(records[0].header.height, records[-1].header.height + 1), silent)
@@ -234,7 +236,7 @@ def _is_taken_again(store: Store, key: bytes, first: int) -> bool:
 # Expiry windows
 
 
-def put_back_windows(store: WritableStore, genesis: Genesis) -> None:
+def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     """Rebuild the entries of every expiry window whose blocks have all been restored. They take
     effect only with the last write.
     """

@@ -22,16 +22,20 @@ from tallystick.node.core.ledger.pruning_boundary import first_of, whole_from
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import is_whole
-from tallystick.node.maintenance.atomic_swap import Aside
+from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, Sources
+from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
 from tallystick.node.maintenance.ports import Folder, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
-from tallystick.node.maintenance.prune.block_completion import Own, fill, fill_from_members
-from tallystick.node.maintenance.prune.unarchive import put_back_windows
+from tallystick.node.maintenance.prune.block_completion import LocalBlocks, fill, fill_from_members
+from tallystick.node.maintenance.prune.unarchive import restore_windows
 from tallystick.node.maintenance.repair.block_salvage import archive_rest
-from tallystick.node.maintenance.repair.rebuild import AskPeers, Rebuilding
-from tallystick.node.maintenance.repair.safety_state import Forgotten, Promises, promises_of
+from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
+from tallystick.node.maintenance.repair.safety_state import (
+    Commitments,
+    VoteRecordLost,
+    recover_commitments,
+)
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
@@ -44,14 +48,14 @@ from tallystick.node.maintenance.verify.checked_reads import (
 from tallystick.node.maintenance.verify.findings import Depth, Finding, Progress, silent
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.keyring import KeyringDamaged
-from tallystick.node.storage.leveldb import ASK_REPAIR
+from tallystick.node.storage.leveldb import REPAIR_HINT
 
 CARRIED_PER_WRITE = 256
 """Commitment rows copied per write. A block or batch can be up to 1 MB."""
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class RepairTarget:
     """The node whose ledger is being repaired."""
 
     folder: Path
@@ -92,14 +96,14 @@ class Repaired:
 
 
 async def repair(
-    node: Node,
+    node: RepairTarget,
     ask_peers: AskPeers | None,
     progress: Progress = silent,
     *,
     rebuild: bool = False,
     give_up_held: bool = False,
     check_vote: Verify = verify_vote,
-    sources: Sources | None = None,
+    sources: SnapshotSources | None = None,
     snapshot: bool = False,
 ) -> Repaired:
     """Repair the ledger in `node.folder` and return the result. The node must be stopped.
@@ -108,7 +112,7 @@ async def repair(
     stored for other nodes are lost. A snapshot is requested from `sources` if old blocks are
     unavailable or `snapshot` is True.
 
-    Raises `Forgotten` if the node's vote records are damaged, and `OperationalError` if the repair
+    Raises `VoteRecordLost` if the node's vote records are damaged, and `OperationalError` if the repair
     cannot be completed now.
     """
     with DataFolder(node.folder, node.keys) as folder:
@@ -127,24 +131,24 @@ async def repair(
 
 async def repair_in(
     folder: Folder,
-    node: Node,
+    node: RepairTarget,
     ask_peers: AskPeers | None,
     progress: Progress,
     rebuild: bool,
     give_up_held: bool,
     check_vote: Verify,
-    sources: Sources | None = None,
+    sources: SnapshotSources | None = None,
     snapshot: bool = False,
 ) -> Repaired:
     """Run `repair` in a folder that the caller has already locked."""
-    aside = Aside(folder, "repair")
+    aside = StagingFolder(folder, "repair")
     if aside.ready:
         kept = aside.exchange()
         return _result(folder, node, kept, check_vote)
     source = _opened(folder, node)
     try:
         findings: tuple[Finding, ...] = ()
-        promises, floor = Promises({}), 0
+        promises, floor = Commitments({}), 0
         if source is not None:
             check_network(source, node.genesis)
             report = verify(source, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
@@ -157,19 +161,21 @@ async def repair_in(
             if node.member and node.genesis.engine == "raft":
                 floor = max(floor, _final_in_record(source))
             if node.member:
-                promises = promises_of(source, node.genesis.engine, floor, node.guard_record)
+                promises = recover_commitments(
+                    source, node.genesis.engine, floor, node.guard_record
+                )
         if promises.lost_batches and not give_up_held:
             raise OperationalError(
                 f"{promises.lost_batches[0]}. This node acknowledged storing these payments, "
                 "and f other validators also store each of them. Nothing was changed; add "
                 "--give-up-held to continue without them"
             )
-        own, came = Own(source, _archived(node)), []
+        own, came = LocalBlocks(source, _archived(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):
             came = await _begin_from_snapshot(aside, own, node, sources, progress, check_vote)
         target = aside.open()
         try:
-            rebuilding = Rebuilding(node.genesis, source, target, ask_peers, check_vote, own)
+            rebuilding = LedgerRebuilder(node.genesis, source, target, ask_peers, check_vote, own)
             ledger = await rebuilding.run(floor, progress)
             _carry_over(promises, floor, ledger, target)
             _verify_rebuilt(target, node, progress, check_vote)
@@ -198,7 +204,7 @@ async def repair_in(
     )
 
 
-def _opened(folder: Folder, node: Node) -> WritableStore | None:
+def _opened(folder: Folder, node: RepairTarget) -> WritableStore | None:
     """Open the damaged ledger. Return None if it cannot be opened and the node has no votes to lose
     (an observer, or a validator that never signed).
     """
@@ -211,10 +217,10 @@ def _opened(folder: Folder, node: Node) -> WritableStore | None:
     except OperationalError as error:
         if not node.member or node.guard_record is None:
             return None
-        raise Forgotten(str(error).removesuffix(ASK_REPAIR)) from None
+        raise VoteRecordLost(str(error).removesuffix(REPAIR_HINT)) from None
 
 
-def _archived(node: Node) -> ArchivedBlocks | None:
+def _archived(node: RepairTarget) -> ArchivedBlocks | None:
     """Return the node's archived blocks, or None if it has no archive folder."""
     if node.archive is None or not node.archive.folder.is_dir():
         return None
@@ -222,10 +228,10 @@ def _archived(node: Node) -> ArchivedBlocks | None:
 
 
 async def _begin_from_snapshot(
-    aside: Aside,
-    own: Own,
-    node: Node,
-    sources: Sources,
+    aside: StagingFolder,
+    own: LocalBlocks,
+    node: RepairTarget,
+    sources: SnapshotSources,
     progress: Progress,
     check_vote: Verify,
 ) -> list[int]:
@@ -260,7 +266,7 @@ async def _from_snapshot(fetcher: SnapshotFetcher) -> list[int]:
         came: list[int] = []
         if fill(target, own.find, fetcher.progress):
             came = await fill_from_members(target, fetcher.sources, fetcher.progress)
-        put_back_windows(target, fetcher.genesis)
+        restore_windows(target, fetcher.genesis)
     except (Refused, Damaged) as fault:
         raise OperationalError(
             f"previously downloaded data is damaged ({fault}): remove the `repair` folder next "
@@ -296,7 +302,7 @@ def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tu
 
 def _final_in_record(source: Store) -> int:
     """Return the final height in this validator's Raft record, which the ledger must reach before
-    the node votes again. Return 0 if the record is missing or damaged; `promises_of` reports that.
+    the node votes again. Return 0 if the record is missing or damaged; `recover_commitments` reports that.
     """
     try:
         stored = read(source, schema.ENGINE)
@@ -317,7 +323,7 @@ def _lacks_blocks(source: Store | None) -> bool:
         return True
 
 
-def _carry_over(promises: Promises, floor: int, ledger: Ledger, target: WritableStore) -> None:
+def _carry_over(promises: Commitments, floor: int, ledger: Ledger, target: WritableStore) -> None:
     """Copy the node's commitments into the new ledger. `floor` is the damaged ledger's last height.
 
     As in normal operation, the consensus record is dropped if the epoch has changed. Peers may have
@@ -333,7 +339,7 @@ def _carry_over(promises: Promises, floor: int, ledger: Ledger, target: Writable
 
 
 def _verify_rebuilt(
-    target: WritableStore, node: Node, progress: Progress, check_vote: Verify
+    target: WritableStore, node: RepairTarget, progress: Progress, check_vote: Verify
 ) -> None:
     report = verify(target, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
     if report.findings:
@@ -343,7 +349,7 @@ def _verify_rebuilt(
         )
 
 
-def _result(folder: Folder, node: Node, kept: Path | None, check_vote: Verify) -> Repaired:
+def _result(folder: Folder, node: RepairTarget, kept: Path | None, check_vote: Verify) -> Repaired:
     """Return the result of a repair that an earlier run prepared and this run completed."""
     store = folder.ledger()
     try:

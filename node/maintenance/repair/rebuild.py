@@ -25,7 +25,7 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import is_whole
 from tallystick.node.core.sync.catch_up import RUN_BYTES_MAX, CatchUp
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.prune.block_completion import Own
+from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.findings import Progress, silent
 
 ANSWERS_MAX = 12
@@ -40,7 +40,7 @@ timeout.
 
 
 @dataclass(slots=True)
-class Rebuilding:
+class LedgerRebuilder:
     """Rebuilds a ledger into `target`. `source` is the damaged ledger, or None if it cannot be
     opened.
     """
@@ -50,7 +50,7 @@ class Rebuilding:
     target: WritableStore
     ask_peers: AskPeers | None = None
     verify: Verify = verify_vote
-    own: Own | None = None
+    own: LocalBlocks | None = None
     """All local sources of blocks, or None to use only `source`."""
     fetched: list[int] = field(default_factory=list)
     """Heights of the blocks that came from peers."""
@@ -84,8 +84,8 @@ class Rebuilding:
             self.target.write([pairs])
 
     def _from_disk(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...] | None:
-        own = self.own or Own(self.source, None)
-        return catch_up.on_blocks(run_on_disk(own, first))
+        own = self.own or LocalBlocks(self.source, None)
+        return catch_up.on_blocks(local_block_range(own, first))
 
     async def _from_peers(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...]:
         if self.ask_peers is not None:
@@ -116,7 +116,7 @@ class Rebuilding:
         )
 
 
-def run_on_disk(own: Own, first: int) -> Blocks:
+def local_block_range(own: LocalBlocks, first: int) -> Blocks:
     """Return the local blocks from `first` to the next block that has its own certificate, or no
     blocks if any is unreadable or incomplete.
 

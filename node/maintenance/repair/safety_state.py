@@ -18,7 +18,7 @@ from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read
 from tallystick.node.maintenance.verify.row_checks import row_fault
 
-WAY_OUT = (
+SPARE_ID_ADVICE = (
     "A validator that may have lost a vote must not vote again under the same id, and no "
     "other node can restore its votes. Activate the bank's spare id with new keys, a new "
     "double-sign guard and an empty data folder, and let it catch up. Keep this folder as "
@@ -26,17 +26,17 @@ WAY_OUT = (
 )
 
 
-class Forgotten(OperationalError):
+class VoteRecordLost(OperationalError):
     """Raised when a validator's record of its votes is damaged, so that its node id must not be
     used again.
     """
 
     def __init__(self, what: str) -> None:
-        super().__init__(f"{what}. {WAY_OUT}.")
+        super().__init__(f"{what}. {SPARE_ID_ADVICE}.")
 
 
 @dataclass(frozen=True, slots=True)
-class Promises:
+class Commitments:
     """The node's own commitments, as rows to copy into the repaired ledger."""
 
     rows: dict[bytes, bytes]
@@ -46,35 +46,37 @@ class Promises:
     """
 
 
-def promises_of(
+def recover_commitments(
     store: Store, engine: EngineName, height: int, guard_record: bytes | None
-) -> Promises:
+) -> Commitments:
     """Return the node's commitments above `height`. `guard_record` comes from the double-sign guard
     file, and is None if the key never signed.
 
-    Raises `Forgotten` if a row is damaged or the guard is ahead of the database.
+    Raises `VoteRecordLost` if a row is damaged or the guard is ahead of the database.
     """
     rows: dict[bytes, bytes] = {}
     for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):
         try:
             value = read(store, key)
         except Damaged as damaged:
-            raise Forgotten(f"the database's {name} record is damaged: {damaged}") from None
+            raise VoteRecordLost(f"the database's {name} record is damaged: {damaged}") from None
         if value is None:
             continue
         if (fault := row_fault(key, value, engine)) is not None:
-            raise Forgotten(f"the database's {name} record is damaged: it {fault}")
+            raise VoteRecordLost(f"the database's {name} record is damaged: it {fault}")
         rows[key] = value
     if _sequence(guard_record) > _sequence(rows.get(schema.GUARD)):
-        raise Forgotten("the double-sign guard is ahead of the database")
+        raise VoteRecordLost("the double-sign guard is ahead of the database")
     rows.update(_pending(store, engine, height))
     batches, lost = _readable(store, schema.BATCH, "stored payments", engine)
     evidence, _ = _readable(store, schema.EVIDENCE, "evidence", engine)
     checkpoints, _ = _readable(store, schema.CHECKPOINT, "checkpoints", engine)
-    return Promises(rows | batches | evidence | checkpoints | _said(store, engine), lost)
+    return Commitments(
+        rows | batches | evidence | checkpoints | _checkpoint_rows(store, engine), lost
+    )
 
 
-def _said(store: Store, engine: EngineName) -> dict[bytes, bytes]:
+def _checkpoint_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
     """Return the node's readable checkpoint rows. Losing one is safe, because checkpoints are
     derived from the ledger and cannot conflict.
     """
@@ -95,15 +97,17 @@ def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes
     try:
         for key, value in store.scan(schema.PENDING):
             if (fault := row_fault(key, value, engine)) is not None:
-                raise Forgotten(
+                raise VoteRecordLost(
                     f"block {key[1:].hex()}, which was stored before a vote, is damaged: it {fault}"
                 )
             if BLOCK_DATA.decode(value).header.height > height:
                 rows[key] = value
     except OperationalError as error:
-        if isinstance(error, Forgotten):
+        if isinstance(error, VoteRecordLost):
             raise
-        raise Forgotten(f"cannot read the blocks that were stored before voting: {error}") from None
+        raise VoteRecordLost(
+            f"cannot read the blocks that were stored before voting: {error}"
+        ) from None
     return rows
 
 
@@ -131,4 +135,6 @@ def _sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence
     except Refused as refused:
-        raise Forgotten(f"cannot decode the double-sign guard record: {refused.detail}") from None
+        raise VoteRecordLost(
+            f"cannot decode the double-sign guard record: {refused.detail}"
+        ) from None

@@ -38,7 +38,7 @@ _PROGRESS_BLOCKS = 200
 
 
 @dataclass(slots=True)
-class Walk:
+class ChainVerifier:
     """Verifies the chain in a single pass. If `merkle` is False, only headers are checked."""
 
     store: Store
@@ -130,7 +130,7 @@ class Walk:
             record = read_block(self.store, height)
         except Damaged:
             # Depth 1 has reported this block. Check the next one against the stored block hash.
-            self._go_on(named)
+            self._advance(named)
             return
         self.blocks += 1
         link = link_of(record.header, record.result)
@@ -147,9 +147,9 @@ class Walk:
         self._closing(height, record)
         self.state_root = record.result.state_root
         self._time_ms = record.header.time_ms
-        self._go_on(link)
+        self._advance(link)
 
-    def _go_on(self, link: bytes) -> None:
+    def _advance(self, link: bytes) -> None:
         self.link = link
         self._history.append(tree_leaf(link))
 

@@ -132,7 +132,7 @@ def highest(store: Store, height: int) -> int:
     After `UNREAD_MAX` unreadable heights in a row, returns the last readable one.
     """
     last_read, at = height, height
-    while (stands := _stands(store, at + 1)) is not False:
+    while (stands := _block_exists(store, at + 1)) is not False:
         at += 1
         if stands:
             last_read = at
@@ -141,7 +141,7 @@ def highest(store: Store, height: int) -> int:
     return at
 
 
-def _stands(store: Store, height: int) -> bool | None:
+def _block_exists(store: Store, height: int) -> bool | None:
     """Return whether a block exists at `height`, or None if that cannot be determined.
 
     The block hash and the record are written together, so either is sufficient. If both are

@@ -48,7 +48,7 @@ KEYS_MAX = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ComparedBlock:
     """A block as reported by one of the compared ledgers. `bodies` and `outcomes` are None if
     unavailable.
     """
@@ -61,7 +61,7 @@ class Seen:
     outcomes: tuple[bytes, ...] | None
 
 
-class Side(Protocol):
+class ComparedLedger(Protocol):
     """One of the two ledgers being compared. Its methods raise `OperationalError` on read
     errors.
     """
@@ -84,7 +84,7 @@ class Side(Protocol):
         """Return the block hash at `height`, which must be at least `first - 1`."""
         ...
 
-    def block(self, height: int) -> Seen: ...
+    def block(self, height: int) -> ComparedBlock: ...
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
         """Look up the outcomes of transactions when `block` omits them. Return None if they are
@@ -93,7 +93,7 @@ class Side(Protocol):
         ...
 
 
-class StoredSide:
+class StoredLedger:
     """A ledger in a data folder or a backup."""
 
     def __init__(self, name: str, store: Store) -> None:
@@ -119,14 +119,16 @@ class StoredSide:
             raise OperationalError(f"{self.name}: the block hash for height {height} is missing")
         return found
 
-    def block(self, height: int) -> Seen:
+    def block(self, height: int) -> ComparedBlock:
         try:
             record = read_block(self.store, height)
         except Damaged as damaged:
             raise OperationalError(f"{self.name}: block {height} {damaged}") from None
         ids = tuple(body_ids_of(record))
         bodies = record.bodies if is_whole(record) else None
-        return Seen(record.header, record.result, record.certificate, ids, bodies, record.outcomes)
+        return ComparedBlock(
+            record.header, record.result, record.certificate, ids, bodies, record.outcomes
+        )
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
         """Return None, because `block` already includes the outcomes."""
@@ -180,8 +182,8 @@ class Difference:
 
 
 def compare(
-    a: Side,
-    b: Side,
+    a: ComparedLedger,
+    b: ComparedLedger,
     genesis: Genesis,
     progress: Progress = silent,
     scratch: Callable[[], WritableStore] = MemoryStore,
@@ -213,7 +215,7 @@ def compare(
     return _difference_at(a, b, high, genesis, progress, scratch)
 
 
-def _same_chain(a: Side, b: Side, common: int) -> Difference:
+def _same_chain(a: ComparedLedger, b: ComparedLedger, common: int) -> Difference:
     longer = "" if a.height == b.height else f"; A has {a.height} blocks and B {b.height}"
     if a.store is not None and b.store is not None and a.height == b.height:
         keys = _differing(a.store, b.store, DERIVED if a.first == b.first == 1 else STATE_TABLES)
@@ -239,8 +241,8 @@ def _differing(
 
 
 def _difference_at(
-    a: Side,
-    b: Side,
+    a: ComparedLedger,
+    b: ComparedLedger,
     height: int,
     genesis: Genesis,
     progress: Progress,
@@ -260,7 +262,7 @@ def _difference_at(
     found = Difference("result", height, "", results, at, evidence=evidence)
     ours = _executed_here(a, b, height, one, other, genesis, progress, scratch)
     if ours is not None:
-        _judge(found, ours, a, b, one, other)
+        _add_execution_result(found, ours, a, b, one, other)
     at_it = a.height == b.height == height
     if at_it and not found.keys and a.store is not None and b.store is not None:
         found.keys = _differing(a.store, b.store)
@@ -268,7 +270,9 @@ def _difference_at(
     return found
 
 
-def _with_outcomes(side: Side, shown: Seen, other: Seen) -> Seen:
+def _with_outcomes(
+    side: ComparedLedger, shown: ComparedBlock, other: ComparedBlock
+) -> ComparedBlock:
     """Return the block with its outcomes, looking them up by the other side's transactions if this
     side omits them.
     """
@@ -278,11 +282,11 @@ def _with_outcomes(side: Side, shown: Seen, other: Seen) -> Seen:
 
 
 def _executed_here(
-    a: Side,
-    b: Side,
+    a: ComparedLedger,
+    b: ComparedLedger,
     height: int,
-    one: Seen,
-    other: Seen,
+    one: ComparedBlock,
+    other: ComparedBlock,
     genesis: Genesis,
     progress: Progress,
     scratch: Callable[[], WritableStore],
@@ -309,7 +313,14 @@ def _executed_here(
         made.close()
 
 
-def _judge(found: Difference, ours: Layer, a: Side, b: Side, one: Seen, other: Seen) -> None:
+def _add_execution_result(
+    found: Difference,
+    ours: Layer,
+    a: ComparedLedger,
+    b: ComparedLedger,
+    one: ComparedBlock,
+    other: ComparedBlock,
+) -> None:
     """Record which side matches the local re-execution, and which keys the two sides wrote
     differently.
     """
@@ -328,7 +339,7 @@ def _judge(found: Difference, ours: Layer, a: Side, b: Side, one: Seen, other: S
     }
 
 
-def _row_at(side: Side, key: bytes, height: int) -> bytes | None:
+def _row_at(side: ComparedLedger, key: bytes, height: int) -> bytes | None:
     """Return a row as of `height`, or None if this side is at another height or its rows are
     inaccessible.
     """
@@ -377,7 +388,7 @@ def _signed_both(one: Certificate | None, other: Certificate | None) -> list[int
     return sorted({vote.signer for vote in one.votes} & {vote.signer for vote in other.votes})
 
 
-def _shown(name: str, seen: Seen) -> dict[str, object]:
+def _shown(name: str, seen: ComparedBlock) -> dict[str, object]:
     return {
         "name": name,
         "header": to_document(seen.header),

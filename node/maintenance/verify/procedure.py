@@ -16,7 +16,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import whole_from
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.verify.chain_checks import Walk, check_state
+from tallystick.node.maintenance.verify.chain_checks import ChainVerifier, check_state
 from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
     last_final,
@@ -57,7 +57,9 @@ def verify(
     whole_from = _whole_from(store, depth, height, findings)
     heights = range(first, height + 1)
     counts = check_rows(store, genesis.engine, heights, findings, progress)
-    walk = Walk(store, genesis, Epochs(genesis, check_vote), findings, depth >= Depth.MERKLE)
+    walk = ChainVerifier(
+        store, genesis, Epochs(genesis, check_vote), findings, depth >= Depth.MERKLE
+    )
     walk.whole_from, walk.horizon = whole_from, horizon
     root = b""
     if depth >= Depth.HEADERS:
@@ -121,7 +123,7 @@ def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> 
 
 
 def _count(table: bytes, wanted: int, have: dict[bytes, int], findings: Findings) -> None:
-    """Report a table that has more rows than transactions. `Walk` has already checked that every
+    """Report a table that has more rows than transactions. `ChainVerifier` has already checked that every
     transaction has a row.
     """
     surplus = have[table] - wanted

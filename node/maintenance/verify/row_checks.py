@@ -217,7 +217,7 @@ def check_rows(
     the first stored block to the last final one, must have a block and a block hash.
     """
     counts = Counts()
-    for table in sorted({*_CHECKS, *_strangers(store)}):
+    for table in sorted({*_CHECKS, *_unknown_tables(store)}):
         last, seen = table, 0
         try:
             for key, value in store.scan(table):
@@ -240,7 +240,7 @@ def check_rows(
     return counts
 
 
-def _strangers(store: Store) -> Iterator[bytes]:
+def _unknown_tables(store: Store) -> Iterator[bytes]:
     """Yield key prefixes in the store that belong to no known table. Read errors are skipped,
     because the scan of a known table reports them.
     """

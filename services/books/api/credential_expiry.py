@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 
 from tallystick.server.http.expiry_monitor import expiring_clients
-from tallystick.server.process.credential_expiry import Expiry, Kind, expiry_of
+from tallystick.server.process.credential_expiry import CredentialKind, Expiry, expiry_of
 from tallystick.services.books.config import BooksConfig
 
 
 def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
     """Yield when each of them ends."""
-    yield from expiry_of(Kind.CERTIFICATE, config.name, config.tls_certificate)
-    yield from expiry_of(Kind.TOKEN, config.name, config.token)
+    yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from expiry_of(CredentialKind.TOKEN, config.name, config.token)
     yield from expiring_clients(config.principals)

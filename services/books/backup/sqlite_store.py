@@ -23,7 +23,7 @@ from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.backup.manifest import Engine
 from tallystick.services.books.database import BUSY_MS, restore_marker
-from tallystick.services.db.errors import sqlite_sentence
+from tallystick.services.db.errors import sqlite_error_message
 
 T = TypeVar("T")
 
@@ -136,7 +136,7 @@ class SqliteStore:
         return self._path.with_name(self._path.name + suffix)
 
     def _failure(self, error: Exception) -> OperationalError:
-        return OperationalError(f"{self._path}: {sqlite_sentence(error) or error}")
+        return OperationalError(f"{self._path}: {sqlite_error_message(error) or error}")
 
 
 def sync_file(path: Path) -> None:

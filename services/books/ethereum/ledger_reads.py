@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_column, or_, select
 
-from tallystick.network.ethereum.addresses import Holder, several
+from tallystick.network.ethereum.addresses import Holder, ambiguous_address_error
 from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
-from tallystick.network.ethereum.json_objects import NOBODY
-from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, ShownPayment, Wanted
+from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
+from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, Wanted
 from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import INTERIM, Status
 from tallystick.network.wire.errors import Refused
@@ -80,12 +80,12 @@ class LedgerReads:
         height, link, parent, time_ms = found
         return Block(height, link, parent or bytes(32), time_ms)
 
-    def payments_in(self, height: int) -> Sequence[ShownPayment]:
+    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         position = self._look.tables.payments.c.position
         within = position.between(first_of(height), last_of(height))
         return self._payments(self._rows(within).order_by(position))
 
-    def payment(self, digest: bytes) -> ShownPayment | None:
+    def payment(self, digest: bytes) -> EthereumPayment | None:
         same_end = self._look.tables.payments.c.digest_end == id_end(digest)
         found = self._payments(self._rows(same_end))
         return next((each for each in found if each.digest == digest), None)
@@ -113,7 +113,7 @@ class LedgerReads:
         side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         return self._may_see(row) and Shown.RECEIPT in SEEN[side]
 
-    def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
+    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
         payments = self._look.tables.payments.c
         within = payments.position.between(first_of(wanted.first), last_of(wanted.last))
         found = self._rows(within, payments.status == int(Status.SETTLED))
@@ -123,7 +123,7 @@ class LedgerReads:
         payers, payees, codes = matching
         if payees is not None:
             found = found.where(self._stands_in(payees, _PAYEE, wanted))
-        elif payers and NOBODY not in (wanted.payers or ()):
+        elif payers and ZERO_ADDRESS not in (wanted.payers or ()):
             found = found.where(self._stands_in(payers, _PAYER, wanted))
         elif self.reach(wanted.first, wanted.last) < wanted.last:
             raise RpcError(
@@ -131,7 +131,7 @@ class LedgerReads:
                 f"These blocks have more than {LOOKED_MAX:,} payments: ask for fewer blocks, or name an account.",
             )
         if payers is not None:
-            issued = payments.kind == ISSUE if NOBODY in (wanted.payers or ()) else false()
+            issued = payments.kind == ISSUE if ZERO_ADDRESS in (wanted.payers or ()) else false()
             paid = and_(payments.kind != ISSUE, payments.payer.in_(payers))
             found = found.where(or_(issued, paid))
         if codes is not None:
@@ -165,11 +165,11 @@ class LedgerReads:
             chosen = select(table.number).where(table.code.in_(sorted(codes)))
             assets = list(self._look.connection.scalars(chosen))
         payers, payees = self._numbers(wanted.payers), self._numbers(wanted.payees)
-        nobody_paid = payers == [] and NOBODY not in (wanted.payers or ())
+        nobody_paid = payers == [] and ZERO_ADDRESS not in (wanted.payers or ())
         return None if nobody_paid or payees == [] or assets == [] else (payers, payees, assets)
 
     def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
-        """Of the accounts that these addresses stand for, as `addresses.found_at` has it. `RpcError` for one that could mean several."""
+        """Of the accounts that these addresses stand for, as `addresses.resolve_address` has it. `RpcError` for one that could mean several."""
         if addresses is None:
             return None
         accounts = self._look.tables.accounts.c
@@ -182,11 +182,13 @@ class LedgerReads:
         known = {each for row in rows for each in (row.address, row.account)}
         numbers = {row.number for row in rows}
         spent: dict[bytes, list[Row[Any]]] = {}
-        for row in self._look.connection.execute(self._spent(addresses - known - {NOBODY})):
+        for row in self._look.connection.execute(self._spent(addresses - known - {ZERO_ADDRESS})):
             spent.setdefault(row.spender, []).append(row)
         for address, found in spent.items():
             if len(found) > 1:
-                raise several(address, [Holder(row.account, row.address) for row in found])
+                raise ambiguous_address_error(
+                    address, [Holder(row.account, row.address) for row in found]
+                )
             numbers.add(found[0].number)
         return sorted(numbers)
 
@@ -268,16 +270,16 @@ class LedgerReads:
         accounts = sorted(viewer.accounts)
         return (or_(payers.account.in_(accounts), payees.account.in_(accounts)),)
 
-    def _payments(self, statement: Select[Any]) -> list[ShownPayment]:
+    def _payments(self, statement: Select[Any]) -> list[EthereumPayment]:
         return self._read(self._look.connection.execute(statement).all())
 
-    def _read(self, rows: Sequence[Row[Any]]) -> list[ShownPayment]:
+    def _read(self, rows: Sequence[Row[Any]]) -> list[EthereumPayment]:
         found = []
         for row in rows:
             place = place_at(row.position)
             if self._may_see(row):
                 found.append(
-                    ShownPayment(
+                    EthereumPayment(
                         digest=self._digests.at(self._look.connection, place),
                         height=place.height,
                         index=place.index,

@@ -21,7 +21,7 @@ from tallystick.network.ethereum.json_rpc import (
     request_from,
     requests_from,
 )
-from tallystick.network.ethereum.methods import NOT_AT_ONCE, Methods
+from tallystick.network.ethereum.methods import NEEDS_LEDGER, Methods
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.api.block_waiters import Watch
 from tallystick.services.books.ethereum.account_cache import Holders
@@ -69,7 +69,7 @@ class Answering:
         waiting = [
             _Open(position, each)
             for position, each in enumerate(asked)
-            if answers[position] is NOT_AT_ONCE and isinstance(each, Request)
+            if answers[position] is NEEDS_LEDGER and isinstance(each, Request)
         ]
         if waiting:
             found = await self._look(viewer, [each.request for each in waiting], least)

@@ -16,7 +16,13 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from tallystick.common.background_tasks import in_background
 from tallystick.network.ethereum.errors import NO_METHOD, TOO_MUCH, RpcError, bad_params
-from tallystick.network.ethereum.filters import News, Question, begin_of, filter_from, news
+from tallystick.network.ethereum.filters import (
+    FilterChanges,
+    Question,
+    filter_from,
+    filter_start_height,
+    news,
+)
 from tallystick.network.ethereum.json_rpc import answer_to, is_batch, params_of, request_from
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -128,7 +134,8 @@ class _Connection:
             question = _question(params)
             assets = self.answering.assets
             begin = await self.answering.ask(
-                viewer_of(self.speaker()), lambda reads: begin_of(reads, assets, question)
+                viewer_of(self.speaker()),
+                lambda reads: filter_start_height(reads, assets, question),
             )
         except RpcError as error:
             return error
@@ -162,11 +169,11 @@ class _Connection:
     async def _tell(self, id_: str, subscription: _Subscription) -> None:
         assets = self.answering.assets
 
-        def new(reads: LedgerReads) -> News:
+        def new(reads: LedgerReads) -> FilterChanges:
             return news(reads, assets, subscription.question, subscription.height)
 
         try:
-            found: News = await self.answering.ask(viewer_of(self.speaker()), new)
+            found: FilterChanges = await self.answering.ask(viewer_of(self.speaker()), new)
         except RpcError as error:
             log.debug("a subscription waits", why=error.sentence)
             await asyncio.sleep(AGAIN_S)

@@ -23,7 +23,7 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import TURNING, UNSEEN, plain
+from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS, plain
 from tallystick.services.books.store.encryption import (
     REFERENCE,
     holders,
@@ -46,8 +46,11 @@ Named = tuple[bytes, bytes]
 def as_written(text: str) -> str:
     """The reference as it is kept: with its own spaces and joiners, and without what would turn the text beside it round.
     `Refused(BAD_FIELD)` for an empty or too long one, and for control characters."""
-    kept = "".join(each for each in text if each not in TURNING).strip()
-    shows = all(each in UNSEEN or category(each) == "Zs" or each.isprintable() for each in kept)
+    kept = "".join(each for each in text if each not in BIDI_CONTROLS).strip()
+    shows = all(
+        each in INVISIBLE_CHARACTERS or category(each) == "Zs" or each.isprintable()
+        for each in kept
+    )
     if not plain(kept) or len(text) > TEXT_MAX or not shows:
         raise Refused(
             RejectReason.BAD_FIELD, f"a reference has 1 to {TEXT_MAX} characters that show"

@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 
 import structlog
 
-from tallystick.network.openid_client import Client, Granted
+from tallystick.network.openid_client import Client, TokenResponse
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.identity_providers import People
@@ -150,7 +150,9 @@ class IssuerSignIn:
                 return known, known.entry.people
         raise Refused(RejectReason.NOT_FOUND, "Nobody signs in there. Choose one of these.")
 
-    async def _exchange(self, known: FoundKeys, people: People, way: Way, code: str) -> Granted:
+    async def _exchange(
+        self, known: FoundKeys, people: People, way: Way, code: str
+    ) -> TokenResponse:
         form = {
             "grant_type": "authorization_code",
             "code": code,

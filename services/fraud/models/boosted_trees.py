@@ -10,7 +10,7 @@ import numpy as np
 from msgspec.structs import astuple
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.drift import Spread
+from tallystick.services.fraud.drift import FeatureDistributions
 from tallystick.services.fraud.features import NAMES, Features
 from tallystick.services.fraud.models.score_scale import Scale
 
@@ -24,7 +24,7 @@ class TrainedTrees:
     """A trained LightGBM model. Implements `scoring.Model`."""
 
     def __init__(
-        self, text: str, scale: Scale, digest: bytes, spread: Spread | None = None
+        self, text: str, scale: Scale, digest: bytes, spread: FeatureDistributions | None = None
     ) -> None:
         """Load the model. Raise `OperationalError` if LightGBM rejects `text` or the model uses
         different features.
@@ -41,7 +41,7 @@ class TrainedTrees:
 
     def scores(self, rows: Rows) -> list[int]:
         """Return the score of each row, in basis points."""
-        return [self._scale.score(raw) for raw in raws_of(self._booster, rows)]
+        return [self._scale.score(raw) for raw in raw_scores(self._booster, rows)]
 
     def weights(self, features: Features) -> Sequence[float]:
         """Return each feature's contribution to the raw output (TreeSHAP, Lundberg and Lee
@@ -64,7 +64,7 @@ def booster_of(text: str) -> lightgbm.Booster:
     return booster
 
 
-def raws_of(booster: lightgbm.Booster, rows: Rows) -> list[int]:
+def raw_scores(booster: lightgbm.Booster, rows: Rows) -> list[int]:
     """Return the raw model output for each payment, in thousandths. Higher values are more
     anomalous.
     """

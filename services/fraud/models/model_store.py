@@ -16,11 +16,11 @@ from msgspec import Struct
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.drift import Spread
+from tallystick.services.fraud.drift import FeatureDistributions
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.score_scale import Scale
-from tallystick.services.fraud.models.training import Trained
+from tallystick.services.fraud.models.training import TrainingResult
 
 TREES: Final = "trees.txt"
 ABOUT: Final = "about.json"
@@ -32,7 +32,7 @@ BYTES_MAX: Final = 64 * 2**20
 _TAG: Final = Tag(b"tallystick/fraud-model-files")
 
 
-class About(Struct, frozen=True, forbid_unknown_fields=True):
+class ModelMetadata(Struct, frozen=True, forbid_unknown_fields=True):
     """Model metadata: what is needed to use the trees, and the data that they were trained on."""
 
     features: int
@@ -44,12 +44,14 @@ class About(Struct, frozen=True, forbid_unknown_fields=True):
     """Human-readable description of the training data."""
     payments: int
     fraud: int
-    spread: Spread
+    spread: FeatureDistributions
 
 
-def save_model(models: Path, trained: Trained, source: str, figures: bytes, card: str) -> str:
+def save_model(
+    models: Path, trained: TrainingResult, source: str, figures: bytes, card: str
+) -> str:
     """Write a model's directory and return its name. Identical models get the same directory."""
-    about = About(
+    about = ModelMetadata(
         VERSION,
         trained.scale,
         trained.data,
@@ -83,7 +85,7 @@ def load_model(models: Path, name: str) -> TrainedTrees:
             "in its name"
         )
     try:
-        about = msgspec.json.decode(files[ABOUT], type=About)
+        about = msgspec.json.decode(files[ABOUT], type=ModelMetadata)
         text = files[TREES].decode()
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise OperationalError(f"{models / name}: {error}") from None

@@ -15,9 +15,9 @@ import numpy as np
 from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.drift import Spread, spread_of
+from tallystick.services.fraud.drift import FeatureDistributions, feature_distributions
 from tallystick.services.fraud.features import NAMES
-from tallystick.services.fraud.models.boosted_trees import raws_of, table
+from tallystick.services.fraud.models.boosted_trees import raw_scores, table
 from tallystick.services.fraud.models.score_scale import Scale, scale_of
 from tallystick.services.fraud.training_examples import Example
 
@@ -45,7 +45,7 @@ training patterns and miss all others.
 ROUNDS: Final = 300
 
 
-class Trained(Struct, frozen=True):
+class TrainingResult(Struct, frozen=True):
     """The result of training: the model, its calibration, and a summary of the training data."""
 
     text: str
@@ -54,10 +54,10 @@ class Trained(Struct, frozen=True):
     """SHA-256 of all examples, in hex."""
     examples: int
     fraud: int
-    spread: Spread
+    spread: FeatureDistributions
 
 
-def train(examples: Sequence[Example]) -> Trained:
+def train(examples: Sequence[Example]) -> TrainingResult:
     """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
     data.
     """
@@ -73,12 +73,12 @@ def train(examples: Sequence[Example]) -> Trained:
     learn = [
         each
         for each in examples
-        if each.is_judged or (each.time_ms < until_ms and not _is_kept(each))
+        if each.is_judged or (each.time_ms < until_ms and not _is_held_out(each))
     ]
     check = [
         each
         for each in examples
-        if not each.is_judged and each.time_ms >= until_ms and _is_kept(each)
+        if not each.is_judged and each.time_ms >= until_ms and _is_held_out(each)
     ]
     if not any(each.is_fraud for each in learn):
         raise OperationalError(
@@ -90,8 +90,10 @@ def train(examples: Sequence[Example]) -> Trained:
         raise OperationalError(
             "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
         )
-    scale = scale_of(raws_of(lightgbm.Booster(model_str=text), ordinary))
-    return Trained(text, scale, digest_of(examples), len(examples), fraud, spread_of(ordinary))
+    scale = scale_of(raw_scores(lightgbm.Booster(model_str=text), ordinary))
+    return TrainingResult(
+        text, scale, digest_of(examples), len(examples), fraud, feature_distributions(ordinary)
+    )
 
 
 def digest_of(examples: Sequence[Example]) -> str:
@@ -102,7 +104,7 @@ def digest_of(examples: Sequence[Example]) -> str:
     return digest.hexdigest()
 
 
-def _is_kept(example: Example) -> bool:
+def _is_held_out(example: Example) -> bool:
     """Return whether the payer belongs to the half of the accounts that is held out from
     training.
     """

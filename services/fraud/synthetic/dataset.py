@@ -10,40 +10,45 @@ from random import Random
 from typing import Final
 
 from tallystick.services.books.cursor import first_of
-from tallystick.services.fraud.payment_record import Labelled, Seen, Went
-from tallystick.services.fraud.synthetic.fraud_patterns import SHOWN, Pattern
+from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment, PaymentResult
+from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.normal_activity import ordinary
-from tallystick.services.fraud.synthetic.population import DAY_MS, Move, Town, built
+from tallystick.services.fraud.synthetic.population import (
+    DAY_MS,
+    PaymentAttempt,
+    Town,
+    generate_town,
+)
 
 BEGIN_MS: Final = 1_798_761_600_000
 """Start of the synthetic timeline, 2027-01-01, chosen not to overlap any real history."""
 BLOCK_MS: Final = 500
-NO_MONEY: Final = 0.004
+INSUFFICIENT_FUNDS_RATE: Final = 0.004
 """The fraction of payments that are rejected for insufficient funds."""
 
 
-def practice_days(
+def generate_payments(
     seed: int,
     days: int = 30,
     people: int = 600,
-    patterns: Mapping[str, Pattern] = SHOWN,
+    patterns: Mapping[str, Pattern] = TRAINING_PATTERNS,
     cases_a_day: float = 1.5,
-) -> list[Labelled]:
+) -> list[LabelledPayment]:
     """Generate a synthetic town and return its payments in ledger order, with an average of
     `cases_a_day` fraud cases per day.
     """
     dice = Random(seed)
-    town = built(dice, f"practice {seed}", people, days)
+    town = generate_town(dice, f"practice {seed}", people, days)
     return days_in(dice, town, days, patterns, cases_a_day)
 
 
 def days_in(
     dice: Random, town: Town, days: int, patterns: Mapping[str, Pattern], cases_a_day: float
-) -> list[Labelled]:
+) -> list[LabelledPayment]:
     """Generate the payments of `town` in ledger order. If `patterns` is empty, there is no
     fraud.
     """
-    moves: list[tuple[Move, str]] = []
+    moves: list[tuple[PaymentAttempt, str]] = []
     for day in range(days):
         midnight_ms = BEGIN_MS + day * DAY_MS
         moves += ((move, "") for move in ordinary(dice, town, day, midnight_ms))
@@ -54,26 +59,28 @@ def days_in(
     return ordered(dice, town, (each for each in moves if each[0].time_ms < end_ms))
 
 
-def ordered(dice: Random, town: Town, moves: Iterable[tuple[Move, str]]) -> list[Labelled]:
+def ordered(
+    dice: Random, town: Town, moves: Iterable[tuple[PaymentAttempt, str]]
+) -> list[LabelledPayment]:
     """Convert payment attempts and their pattern labels into payments in ledger order."""
     made = (
         each for each in moves if each[0].payer != each[0].payee and each[0].time_ms >= BEGIN_MS
     )
-    found: list[Labelled] = []
+    found: list[LabelledPayment] = []
     for move, pattern in sorted(made, key=lambda each: each[0].time_ms):
         limit = town.limit(move.payer)
-        is_refused = move.amount_minor > limit or dice.random() < NO_MONEY
+        is_refused = move.amount_minor > limit or dice.random() < INSUFFICIENT_FUNDS_RATE
         time_ms = move.time_ms // BLOCK_MS * BLOCK_MS
         first = first_of((time_ms - BEGIN_MS) // BLOCK_MS + 1)
-        payment = Seen(
+        payment = ObservedPayment(
             max(first, found[-1].payment.position + 1) if found else first,
             time_ms,
             move.payer,
             move.payee,
             "USD",
             move.amount_minor,
-            Went.REFUSED if is_refused else Went.SETTLED,
+            PaymentResult.REFUSED if is_refused else PaymentResult.SETTLED,
             limit,
         )
-        found.append(Labelled(payment, pattern))
+        found.append(LabelledPayment(payment, pattern))
     return found

@@ -5,7 +5,7 @@ The labels are model-labelled: they reflect the generator's intent, and no perso
 Patterns in `HELD_BACK` are never used in training, so they show whether a model generalizes.
 Training settings may be tuned on them, but never on the patterns in `services.fraud.synthetic.held_out_patterns`.
 
-To add a pattern, list it in `SHOWN` or `HELD_BACK`.
+To add a pattern, list it in `TRAINING_PATTERNS` or `HELD_BACK`.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,15 +17,15 @@ from tallystick.services.fraud.synthetic.population import (
     HOUR_MS,
     MINUTE_MS,
     PERSON_LIMIT_MINOR,
-    Move,
+    PaymentAttempt,
     Town,
 )
 
-Pattern = Callable[[Random, Town, int], Iterator[Move]]
+Pattern = Callable[[Random, Town, int], Iterator[PaymentAttempt]]
 """A function of `(dice, town, begin_ms)` that yields the payments of one fraud case, in order."""
 
 
-def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate a mule ring: victims pay a few mules, who forward almost everything within the
     hour.
     """
@@ -36,27 +36,27 @@ def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
         when, got = begin_ms + dice.randrange(2 * HOUR_MS), 0
         for _ in range(dice.randint(3, 9)):
             amount = dice.randint(300_00, 2_500_00) // size
-            yield Move(when, _somebody(dice, town, mule), mule, amount)
+            yield PaymentAttempt(when, _random_resident(dice, town, mule), mule, amount)
             when, got = when + dice.randrange(20 * MINUTE_MS), got + amount
         kept = got * dice.randint(3, 10) // 100
         for part in _parts(got - kept):
             when += dice.randint(2 * MINUTE_MS, 30 * MINUTE_MS)
-            yield Move(when, mule, boss, part)
+            yield PaymentAttempt(when, mule, boss, part)
 
 
-def taken_over(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def account_takeover(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate an account takeover: an attacker with the customer's keys drains the account to new
     payees within minutes.
     """
-    victim, case, when = _somebody(dice, town), dice.getrandbits(48), begin_ms
+    victim, case, when = _random_resident(dice, town), dice.getrandbits(48), begin_ms
     size = _size(dice)
     for number in range(dice.randint(4, 14)):
         amount = dice.randint(400_00, PERSON_LIMIT_MINOR) // size
-        yield Move(when, victim, _thief(dice, town, f"{case}/{number}"), amount)
+        yield PaymentAttempt(when, victim, _thief(dice, town, f"{case}/{number}"), amount)
         when += dice.randint(5_000, 4 * MINUTE_MS)
 
 
-def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate structuring: a large sum is sent to one payee in parts that each stay within the
     limit.
     """
@@ -66,16 +66,16 @@ def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
         dice.random() < 0.5
     ):  # a long-standing payee, or one made familiar by a small earlier payment
         receiver = dice.choice((receiver, person.shops[0], person.landlord))
-        yield Move(
+        yield PaymentAttempt(
             when - dice.randint(HOUR_MS, 20 * DAY_MS), payer, receiver, dice.randint(1_00, 40_00)
         )
     share = PERSON_LIMIT_MINOR - dice.choice((0, 0, 1_00, 50_00, 100_00, 250_00))
     for _ in range(dice.randint(4, 10)):
-        yield Move(when, payer, receiver, share)
+        yield PaymentAttempt(when, payer, receiver, share)
         when += dice.choice((3_000, 5 * MINUTE_MS, HOUR_MS))
 
 
-def believed(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def phone_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate a phone scam: several victims send large payments to one account, which is emptied
     in between.
     """
@@ -84,32 +84,32 @@ def believed(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
     size = _size(dice)
     for number in range(dice.randint(3, 8)):
         amount = dice.randint(1_500_00, PERSON_LIMIT_MINOR) // size
-        yield Move(when, _somebody(dice, town, thief), thief, amount)
+        yield PaymentAttempt(when, _random_resident(dice, town, thief), thief, amount)
         when, got = when + dice.randint(10 * MINUTE_MS, 5 * HOUR_MS), got + amount
         if number % 2:
             for part in _parts(got):
-                yield Move(when, thief, _thief(dice, town, f"abroad {case}"), part)
+                yield PaymentAttempt(when, thief, _thief(dice, town, f"abroad {case}"), part)
                 when += MINUTE_MS
             got = 0
 
 
-def sleeper(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def sleeper(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate a dormant-account case: an old, rarely used account receives large sums and
     immediately disperses them.
     """
     case = dice.getrandbits(48)
     account, when = town.account(f"sleeper {case}"), begin_ms
-    yield Move(when - 12 * DAY_MS, account, dice.choice(town.shops), 3_00)
+    yield PaymentAttempt(when - 12 * DAY_MS, account, dice.choice(town.shops), 3_00)
     sums = [dice.randint(2_000_00, PERSON_LIMIT_MINOR) for _ in range(dice.randint(2, 4))]
     for amount in sums:
-        yield Move(when, _somebody(dice, town), account, amount)
+        yield PaymentAttempt(when, _random_resident(dice, town), account, amount)
         when += 7 * MINUTE_MS
     for number in range(6):
-        yield Move(when, account, _thief(dice, town, f"{case}/{number}"), sum(sums) // 6)
+        yield PaymentAttempt(when, account, _thief(dice, town, f"{case}/{number}"), sum(sums) // 6)
         when += 2 * MINUTE_MS
 
 
-def round_trip(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def round_trip(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate round-tripping: funds pass through a chain of accounts back to the first, shrinking
     slightly at each step.
     """
@@ -118,15 +118,15 @@ def round_trip(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
     amount = dice.randint(2_000_00, PERSON_LIMIT_MINOR)
     for _ in range(2):
         for payer, payee in zip(chain, [*chain[1:], chain[0]], strict=True):
-            yield Move(when, payer, payee, amount)
+            yield PaymentAttempt(when, payer, payee, amount)
             amount, when = amount * 98 // 100, when + dice.randint(MINUTE_MS, 40 * MINUTE_MS)
 
 
-SHOWN: Final[dict[str, Pattern]] = {
+TRAINING_PATTERNS: Final[dict[str, Pattern]] = {
     "mule ring": mule_ring,
-    "account taken over": taken_over,
+    "account taken over": account_takeover,
     "parts below the limit": below_the_limit,
-    "victims who believe a caller": believed,
+    "victims who believe a caller": phone_scam,
 }
 """The patterns used for training."""
 
@@ -145,10 +145,10 @@ def _thief(dice: Random, town: Town, name: str) -> bytes:
     """Return a fraudster's account: either one rented from a resident or one opened for this
     case.
     """
-    return _somebody(dice, town) if dice.random() < 0.5 else town.account(name)
+    return _random_resident(dice, town) if dice.random() < 0.5 else town.account(name)
 
 
-def _somebody(dice: Random, town: Town, other: bytes = b"") -> bytes:
+def _random_resident(dice: Random, town: Town, other: bytes = b"") -> bytes:
     found = other
     while found == other:
         found = dice.choice(town.people).account

@@ -9,10 +9,16 @@ from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
-from tallystick.services.fraud.synthetic.population import DAY_MS, HOUR_MS, MINUTE_MS, Move, Town
+from tallystick.services.fraud.synthetic.population import (
+    DAY_MS,
+    HOUR_MS,
+    MINUTE_MS,
+    PaymentAttempt,
+    Town,
+)
 
 
-def layered_mules(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def layered_mules(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate layering: victims pay mules, who keep a fee and forward the rest through further
     mules to a cash-out account.
     """
@@ -25,16 +31,16 @@ def layered_mules(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
         when = _awake(dice, begin_ms + dice.randrange(DAY_MS))
         holder = dice.choice(layers[0])
         amount = _amount(dice, 900_00, 120_00, town.limit(victim))
-        yield Move(when, victim, holder, amount)
+        yield PaymentAttempt(when, victim, holder, amount)
         for layer in layers[1:]:
             when = _later(dice, when, 5 * MINUTE_MS, 10 * HOUR_MS)
             payee, amount = dice.choice(layer), _less_fee(dice, amount)
-            yield Move(when, holder, payee, amount)
+            yield PaymentAttempt(when, holder, payee, amount)
             holder = payee
         yield from _carried_off(dice, when, holder, exits, amount)
 
 
-def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate a safe-account scam: a caller posing as the bank persuades a victim to move savings,
     in several payments, to accounts that are then emptied.
     """
@@ -44,7 +50,7 @@ def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]
     when, usual = _awake(dice, begin_ms), _amount(dice, 1_100_00, 200_00, 4_000_00)
     for _ in range(dice.randint(2, 5)):
         mule, amount = dice.choice(mules), _amount(dice, usual, 60_00, town.limit(victim))
-        yield Move(when, victim, mule, amount)
+        yield PaymentAttempt(when, victim, mule, amount)
         yield from _carried_off(dice, when, mule, exits, amount)
         calls_again = dice.random() < 0.25
         when += dice.randint(4 * MINUTE_MS, 40 * MINUTE_MS)
@@ -52,7 +58,7 @@ def safe_account_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]
             when = _later(dice, when, 2 * HOUR_MS, 8 * HOUR_MS)
 
 
-def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate a purchase scam: a seller charges many buyers for nonexistent goods, asks some for
     extra fees, and withdraws the proceeds.
     """
@@ -63,10 +69,10 @@ def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
     for buyer in buyers:
         when = _awake(dice, begin_ms + dice.randrange(open_ms))
         amount = _typed(dice, price * dice.choice((1, 1, 1, 2)) * dice.randint(75, 110) // 100)
-        sales.append(Move(when, buyer, seller, amount))
+        sales.append(PaymentAttempt(when, buyer, seller, amount))
         if dice.random() < 0.2:  # delivery, or insurance
             when = _later(dice, when, 20 * MINUTE_MS, 8 * HOUR_MS)
-            sales.append(Move(when, buyer, seller, _amount(dice, 25_00, 5_00, 120_00)))
+            sales.append(PaymentAttempt(when, buyer, seller, _amount(dice, 25_00, 5_00, 120_00)))
     sales.sort(key=lambda each: each.time_ms)
     held = 0
     for number, sale in enumerate(sales, 1):
@@ -75,11 +81,11 @@ def purchase_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
         if number == len(sales) or dice.random() < 0.2:
             amount = min(_less_fee(dice, held), town.limit(seller))
             when = _later(dice, sale.time_ms, 10 * MINUTE_MS, 8 * HOUR_MS)
-            yield Move(when, seller, boss, amount)
+            yield PaymentAttempt(when, seller, boss, amount)
             held -= amount
 
 
-def invoice_redirection(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def invoice_redirection(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate invoice redirection: businesses pay a supplier's invoices to an account given in a
     forged letter, and the money is then dispersed.
     """
@@ -91,14 +97,16 @@ def invoice_redirection(dice: Random, town: Town, begin_ms: int) -> Iterator[Mov
         day_ms = (begin_ms // DAY_MS + dice.randint(1, 3)) * DAY_MS
         when = day_ms + dice.randint(8 * HOUR_MS, 18 * HOUR_MS)
         invoice = _amount(dice, 1_800_00, 300_00, 12_000_00)
-        yield Move(when, dice.choice(firms), impostor, invoice)
+        yield PaymentAttempt(when, dice.choice(firms), impostor, invoice)
         count = max(dice.randint(1, 3), invoice // 2_500_00 + 1)
         for part in _parts(dice, _less_fee(dice, invoice), count):
             sent = _later(dice, when, 15 * MINUTE_MS, 12 * HOUR_MS)
-            yield Move(sent, impostor, dice.choice(exits), min(part, town.limit(impostor)))
+            yield PaymentAttempt(
+                sent, impostor, dice.choice(exits), min(part, town.limit(impostor))
+            )
 
 
-def front_shop(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
+def front_shop(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
     """Generate laundering through a front business: runners make fake purchases at a real shop,
     which pays the money out as wages and supplier invoices.
     """
@@ -109,20 +117,22 @@ def front_shop(dice: Random, town: Town, begin_ms: int) -> Iterator[Move]:
     for _ in range(dice.randint(7, 20)):
         when, runner = _awake(dice, begin_ms + dice.randrange(open_ms)), dice.choice(runners)
         amount = _amount(dice, 140_00, 15_00, 1_500_00)
-        yield Move(when, runner, shop, amount)
+        yield PaymentAttempt(when, runner, shop, amount)
         takings, last_ms = takings + amount, max(last_ms, when)
     payees = (owner, _new(dice, town), dice.choice(town.employers))
     for part in _parts(dice, _less_fee(dice, takings), dice.randint(1, 3)):
-        yield Move(_later(dice, last_ms, HOUR_MS, DAY_MS), shop, dice.choice(payees), part)
+        yield PaymentAttempt(
+            _later(dice, last_ms, HOUR_MS, DAY_MS), shop, dice.choice(payees), part
+        )
 
 
 def _carried_off(
     dice: Random, time_ms: int, mule: bytes, exits: list[bytes], amount: int
-) -> Iterator[Move]:
+) -> Iterator[PaymentAttempt]:
     """Yield one or two payments in which a mule forwards the amount received, less a fee."""
     for part in _parts(dice, _less_fee(dice, amount), dice.randint(1, 2)):
         when = _later(dice, time_ms, 3 * MINUTE_MS, 8 * HOUR_MS)
-        yield Move(when, mule, dice.choice(exits), part)
+        yield PaymentAttempt(when, mule, dice.choice(exits), part)
 
 
 def _residents(dice: Random, town: Town, count: int) -> list[bytes]:
@@ -183,7 +193,7 @@ def _awake(dice: Random, time_ms: int) -> int:
     return time_ms - of_day_ms + dice.randint(7 * HOUR_MS, 14 * HOUR_MS)
 
 
-UNSEEN: Final[dict[str, Callable[[Random, Town, int], Iterator[Move]]]] = {
+UNSEEN: Final[dict[str, Callable[[Random, Town, int], Iterator[PaymentAttempt]]]] = {
     "layered mules": layered_mules,
     "safe account scam": safe_account_scam,
     "purchase scam": purchase_scam,

@@ -12,16 +12,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from tallystick.services.fraud.payment_record import Labelled
+from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, days_in, ordered
 from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
-from tallystick.services.fraud.synthetic.population import DAY_MS, built
+from tallystick.services.fraud.synthetic.population import DAY_MS, generate_town
 
 CASE_DAYS: Final = 5
 """Duration of the longest cases. No case starts within this many days of the end."""
 
 
-class Stage:
+class EvaluationTown:
     """A synthetic town simulated for `2 * days` days: the first half provides history, and the
     second is used for evaluation.
     """
@@ -29,7 +29,7 @@ class Stage:
     def __init__(self, name: str, days: int, people: int) -> None:
         self._name = name
         dice = Random(name)
-        self._town = built(dice, name, people, 2 * days)
+        self._town = generate_town(dice, name, people, 2 * days)
         self.life = days_in(dice, self._town, 2 * days, {}, 0)
         """All legitimate payments, in ledger order."""
         self.judged_from_ms = BEGIN_MS + days * DAY_MS
@@ -39,7 +39,7 @@ class Stage:
             self._places[each.payment.payer].append(at)
             self._places[each.payment.payee].append(at)
 
-    def case(self, name: str, pattern: Pattern, number: int) -> list[Labelled]:
+    def case(self, name: str, pattern: Pattern, number: int) -> list[LabelledPayment]:
         """Generate one fraud case in the evaluation period. The same name and number always give
         the same case.
         """
@@ -47,7 +47,7 @@ class Stage:
         moves = pattern(dice, self._town, self.judged_from_ms + dice.randrange(self._open_ms))
         return ordered(dice, self._town, [(move, name) for move in moves])
 
-    def around(self, case: list[Labelled]) -> list[Labelled]:
+    def around(self, case: list[LabelledPayment]) -> list[LabelledPayment]:
         """Merge a case with the legitimate payments of its accounts up to the end of the case, in
         ledger order.
         """
@@ -58,9 +58,10 @@ class Stage:
         return merged(life, case)
 
 
-def merged(life: list[Labelled], case: list[Labelled]) -> list[Labelled]:
+def merged(life: list[LabelledPayment], case: list[LabelledPayment]) -> list[LabelledPayment]:
     """Merge two lists of payments by time and renumber their positions."""
     both = sorted((*life, *case), key=lambda each: each.payment.time_ms)
     return [
-        Labelled(replace(each.payment, position=at), each.pattern) for at, each in enumerate(both)
+        LabelledPayment(replace(each.payment, position=at), each.pattern)
+        for at, each in enumerate(both)
     ]

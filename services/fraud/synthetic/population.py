@@ -16,7 +16,7 @@ FIRM_LIMIT_MINOR: Final = 1_000_000_00
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
+class PaymentAttempt:
     """A synthetic payment attempt."""
 
     time_ms: int
@@ -63,7 +63,7 @@ def account_of(town: str, name: str) -> bytes:
     return sha256(f"{town}/{name}".encode()).digest()[:20]
 
 
-def built(dice: Random, name: str, people: int, days: int) -> Town:
+def generate_town(dice: Random, name: str, people: int, days: int) -> Town:
     """Generate a town with `people` residents, some of whom arrive during the simulated `days`."""
     shops = tuple(account_of(name, f"shop {number}") for number in range(max(6, people // 12)))
     employers = tuple(account_of(name, f"firm {number}") for number in range(max(3, people // 40)))

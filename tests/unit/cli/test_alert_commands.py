@@ -10,7 +10,7 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick.cli.alert_commands import write_alarms
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.network.transport.tls import make_identity
 
 NOW_MS = 1_700_000_000_000
@@ -20,7 +20,7 @@ AWKWARD = "Zürich 'A' \"B\" {{ $labels }} #1: x"
 
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
-    found(Plan(tmp_path / "network", members=2, banks=2, name=AWKWARD), NOW_MS)
+    found(NetworkPlan(tmp_path / "network", members=2, banks=2, name=AWKWARD), NOW_MS)
     return tmp_path / "network"
 
 

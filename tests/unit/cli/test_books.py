@@ -21,9 +21,9 @@ def init(made, folder, **files):
 
 @pytest.fixture
 def made(tmp_path):
-    from tallystick.cli.bootstrap.network_init import Plan, found
+    from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 
-    found(Plan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
+    found(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
     shutil.rmtree(tmp_path / "net" / "books")
     return tmp_path / "net"
 

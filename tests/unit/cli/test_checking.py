@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.node.commands import node_app
 from tallystick.network.transport.tls import make_identity, spki_hash
 from tallystick.node.composition import compose_node
@@ -30,7 +30,7 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture(scope="module")
 def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("network")
-    found(Plan(folder, members=2, banks=2), NOW_MS)
+    found(NetworkPlan(folder, members=2, banks=2), NOW_MS)
     return folder
 
 

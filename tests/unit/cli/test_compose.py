@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tallystick.cli.bootstrap.network_init import Plan, found
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, Retired
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, RetiredValidator
 from tallystick.network.transport.tls import make_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.composition import compose_node
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.node.preflight import check_standing, genesis_of
+from tallystick.node.preflight import check_not_removed, genesis_of
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.leveldb import LevelStore
@@ -27,7 +27,7 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("network")
-    found(Plan(folder, members=2, banks=2), NOW_MS)
+    found(NetworkPlan(folder, members=2, banks=2), NOW_MS)
     return folder
 
 
@@ -121,14 +121,14 @@ def test_a_member_that_was_put_out_is_told_so_when_it_is_started_again(network: 
     first, second = genesis.members
 
     def ledger_without(left: MemberEntry) -> Any:
-        gone = (Retired(left.id, left.vote_key, left.tls_key_hash),)
+        gone = (RetiredValidator(left.id, left.vote_key, left.tls_key_hash),)
         now = Membership(1, 1, genesis.governor, (second,), (), gone, ())
         state = SimpleNamespace(record={MEMBERS_KEY: MEMBERSHIP.encode(now)}.get)
         return SimpleNamespace(state=state)
 
     with pytest.raises(OperationalError, match=r"bank-a \(0\) was removed from the validator set"):
-        check_standing(config, ledger_without(first))
-    check_standing(config, ledger_without(structs.replace(first, id=9)))
+        check_not_removed(config, ledger_without(first))
+    check_not_removed(config, ledger_without(structs.replace(first, id=9)))
 
 
 def test_a_guard_without_its_file_and_a_database_in_use_are_told_and_unlocked(

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.network_init import OPERATOR, Plan, found
+from tallystick.cli.bootstrap.network_init import OPERATOR, NetworkPlan, found
 from tallystick.cli.node import commands as operate
 from tallystick.cli.node.commands import node_app
 
@@ -16,7 +16,7 @@ DONE: dict[str, object] = {"handed_over": True, "leader": 2, "view": 6}
 
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
-    found(Plan(tmp_path / "net", members=2, banks=2), NOW_MS)
+    found(NetworkPlan(tmp_path / "net", members=2, banks=2), NOW_MS)
     return tmp_path / "net"
 
 

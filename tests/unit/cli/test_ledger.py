@@ -267,7 +267,7 @@ def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
     found = document("verify", "--config", grounds.observer, "--level", "records", code=3)
     assert [(each["table"], each["height"]) for each in found["findings"]] == [("blocks", 3)]
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("tallystick.node.maintenance.peer_client.PATIENCE_SECONDS", 0.05)
+        patched.setattr("tallystick.node.maintenance.peer_client.PEER_TIMEOUT_SECONDS", 0.05)
         alone = run("repair", "--config", grounds.observer)
     assert alone.exit_code == 1
     assert "is damaged or missing, and no peer supplied it" in alone.stderr

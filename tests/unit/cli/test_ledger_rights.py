@@ -6,7 +6,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tallystick.cli.ledger.ledger_source import Place, hold, opened
+from tallystick.cli.ledger.ledger_source import LedgerLocation, lock_data_folder, opened
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.atomic_swap import unfinished
@@ -32,8 +32,8 @@ def test_a_stopped_nodes_ledger_is_verified_by_somebody_who_may_only_read(folder
     on_disk(folder, stored(lab))
     with read_only(folder):
         with pytest.raises(FolderNotWritable, match=f"cannot write to {folder}"):
-            hold(folder)
-        with opened(Place(folder, lab.genesis, False, ())) as (store, scratch):
+            lock_data_folder(folder)
+        with opened(LedgerLocation(folder, lab.genesis, False, ())) as (store, scratch):
             report = verify(
                 store, lab.genesis, Depth.EXECUTE, scratch=scratch, check_vote=lab.keys.verify
             )
@@ -49,7 +49,7 @@ def test_errors_name_the_folder_and_not_the_copy_that_was_read(folder: Path) -> 
     with (
         read_only(folder),
         pytest.raises(OperationalError, match=f"cannot open the database in {folder}"),
-        opened(Place(folder, lab.genesis, False, ())),
+        opened(LedgerLocation(folder, lab.genesis, False, ())),
     ):
         pytest.fail("it was opened")
 
@@ -58,7 +58,7 @@ def test_a_folder_that_a_node_uses_is_named_so_whoever_asks(folder: Path) -> Non
     lab = grown()
     store = LevelStore(folder)
     store.write([{schema.FINAL: bytes(40)}])
-    place = Place(folder, lab.genesis, False, ())
+    place = LedgerLocation(folder, lab.genesis, False, ())
     with pytest.raises(OperationalError, match="the node is running"), opened(place):
         pytest.fail("it was opened")
     with (

@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli import network_app
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.onboarding import node_setup
 from tallystick.node.config import load_config
@@ -23,7 +23,7 @@ def volume(path: Path) -> Path:
 
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
-    found(Plan(tmp_path / "net", members=2, banks=3), NOW_MS)
+    found(NetworkPlan(tmp_path / "net", members=2, banks=3), NOW_MS)
     return tmp_path / "net"
 
 

@@ -17,7 +17,7 @@ from tallystick.node.composition import compose_node
 from tallystick.node.config import ConfigError, load_config
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.encrypted_store import SealedStore
-from tallystick.node.storage.key_rotation import Rekeying, not_yet
+from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import make_key_file, open_key
 from tallystick.node.storage.keyring import head_of, is_sealed
 from tallystick.node.storage.leveldb import LevelStore
@@ -171,8 +171,8 @@ async def test_a_running_node_goes_over_when_it_is_asked_and_lives_on_when_it_ca
             raise OperationalError("the token does not answer")
         return [old, open_key("file:keys/next.key", node)]
 
-    rekeying = Rekeying(store, keys)  # type: ignore[arg-type]
-    not_yet()
+    rekeying = KeyRotationService(store, keys)  # type: ignore[arg-type]
+    ignore_rekey_signal()
     os.kill(os.getpid(), signal.SIGUSR1)  # while it starts: neither heard nor deadly
     await rekeying.start()
     for number in (1, 2, 3):

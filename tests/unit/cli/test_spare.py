@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.node.commands import node_app
 from tallystick.cli.onboarding.add_peer import add_peer
@@ -27,7 +27,7 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> NodeConfig:
     folder = tmp_path_factory.mktemp("network")
-    found(Plan(folder, members=4), NOW_MS)
+    found(NetworkPlan(folder, members=4), NOW_MS)
     return load_config(folder / "nodes" / "bank-b" / "node.toml")
 
 
@@ -52,7 +52,7 @@ def test_a_spare_has_keys_of_its_own_and_its_members_settings(old: NodeConfig) -
 
 
 def test_a_lost_disk_leaves_a_spare_that_says_what_is_still_to_be_put_back(tmp_path: Path) -> None:
-    found(Plan(tmp_path / "network", members=4), NOW_MS)
+    found(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
     for lost in ("keys", "data"):
         shutil.rmtree(old.source.parent / lost)
@@ -69,7 +69,7 @@ def test_a_lost_disk_leaves_a_spare_that_says_what_is_still_to_be_put_back(tmp_p
 
 def test_a_spare_knows_the_banks_that_joined_after_the_founding(tmp_path: Path) -> None:
     """Their certificates lie in the old node's folder. Where they were lost with it, the command says so."""
-    found(Plan(tmp_path / "network", members=4), NOW_MS)
+    found(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
     make_identity("bank-h", tmp_path / "tls.key", tmp_path / "tls.crt")
     certificate = (tmp_path / "tls.crt").read_text()
@@ -87,7 +87,7 @@ def test_a_spare_knows_the_banks_that_joined_after_the_founding(tmp_path: Path) 
 def test_a_spare_has_places_of_its_own_however_the_old_configuration_is_written(
     tmp_path: Path,
 ) -> None:
-    found(Plan(tmp_path / "network", members=4), NOW_MS)
+    found(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     source = tmp_path / "network" / "nodes" / "bank-b" / "node.toml"
     text = source.read_text()
     away = str(source.parent)

@@ -9,7 +9,7 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.node import diagnostics
 
 NOW_MS = 1_700_000_000_000
@@ -27,7 +27,7 @@ STALLED = {
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    found(Plan(tmp_path / "net", members=2, banks=2), NOW_MS)
+    found(NetworkPlan(tmp_path / "net", members=2, banks=2), NOW_MS)
     (tmp_path / "token").write_text("a token\n")
     return tmp_path
 

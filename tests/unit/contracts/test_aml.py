@@ -7,7 +7,7 @@ from tallystick.contracts.aml.active_limits import record_of
 from tallystick.contracts.aml.evaluation import evaluate
 from tallystick.contracts.aml.rules.per_payment import PaymentCap
 from tallystick.contracts.aml.rules.rolling_total import RollingTotal
-from tallystick.network.proofs.governance_records import FIRST_LIMITS, FirstLimit, FirstLimits
+from tallystick.network.proofs.governance_records import FIRST_LIMITS, GenesisLimit, GenesisLimits
 from tallystick.network.proofs.receipts import Finding, Outcome, Status
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import RuleEntry
@@ -220,11 +220,11 @@ def test_headroom_is_zero_when_the_sum_is_already_above_a_lowered_limit() -> Non
 
 def test_a_new_version_holds_from_its_height_and_old_heights_keep_the_old_one() -> None:
     entries = (
-        FirstLimit(1, 1, 0, "USD", 2, 100),
-        FirstLimit(1, 2, 10, "USD", 2, 50),
-        FirstLimit(1, 3, 20, "USD", 2, 70),
+        GenesisLimit(1, 1, 0, "USD", 2, 100),
+        GenesisLimit(1, 2, 10, "USD", 2, 50),
+        GenesisLimit(1, 3, 20, "USD", 2, 70),
     )
-    record = FIRST_LIMITS.encode(FirstLimits(1, entries))
+    record = FIRST_LIMITS.encode(GenesisLimits(1, entries))
     found = [active_rules(record, height)["USD", 2].cap for height in (0, 9, 10, 19, 20, 99)]
     assert [(cap.version, cap.limit_minor) for cap in found if cap] == [
         (1, 100),

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import execute_block, state_machine, upgrade
 from tallystick.contracts.invariants import check_waiting
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
 from tallystick.network.proofs.expiry_windows import CLOSED_WINDOW, window_key
 from tallystick.network.proofs.governance_records import APPOINTMENT, appointment_key, replaced
@@ -339,7 +339,7 @@ def test_what_waits_lapses_though_the_level_is_raised_meanwhile(place: Town, in_
     ):
         ledger.play(at_ms=payment.valid_until_ms + 60_000)
         if in_the_raise:
-            wish = {"level": 4, "meaning": meaning_of(following), "ready": ()}
+            wish = {"level": 4, "meaning": level_digest(following), "ready": ()}
             ledger.play(ledger.says(RaiseLevel, ledger.root(CENTRAL_BANK), "cb", **wish))
         outcomes = [each for _ in range(4) for each in ledger.play()]
     assert end_of(outcomes) == (Cause.LAPSED, "NOBODY_DECIDED")

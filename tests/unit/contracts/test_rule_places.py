@@ -7,7 +7,7 @@ import pytest
 from tallystick.contracts.aml.active_limits import Limits, active_rules
 from tallystick.contracts.aml.evaluation import _REASONS, evaluate
 from tallystick.contracts.aml.explanations import _OBSERVES
-from tallystick.network.proofs.governance_records import FIRST_LIMITS, FirstLimit, FirstLimits
+from tallystick.network.proofs.governance_records import FIRST_LIMITS, GenesisLimit, GenesisLimits
 from tallystick.network.wire.genesis import RULES_KNOWN
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -16,7 +16,7 @@ RULE = pytest.mark.parametrize("rule", RULES_KNOWN)
 
 def limits_of(rule: int) -> Limits:
     """What is in force where this rule alone is set."""
-    record = FIRST_LIMITS.encode(FirstLimits(1, (FirstLimit(rule, 1, 0, "USD", 0, 5),)))
+    record = FIRST_LIMITS.encode(GenesisLimits(1, (GenesisLimit(rule, 1, 0, "USD", 0, 5),)))
     return active_rules(record, 1)["USD", 0]
 
 

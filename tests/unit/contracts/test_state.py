@@ -21,7 +21,7 @@ from tallystick.contracts.state import (
     Asset,
     BlockResult,
     Participant,
-    own,
+    decode_record,
 )
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES, WINDOWS_KEY
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX, ASSETS_MAX
@@ -280,7 +280,7 @@ def test_what_is_not_consumed_exactly_once_halts() -> None:
 
 def test_a_record_of_ours_that_does_not_decode_is_our_fault() -> None:
     with pytest.raises(InvariantError):
-        own(ASSET, b"\x00")
+        decode_record(ASSET, b"\x00")
     place = town()
     place.ledger.records[asset_key("USD")] = b"\x00"
     with pytest.raises(InvariantError):

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import check_block
 from tallystick.contracts.deadlines import READY_MS_MAX
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, BlockInput, level_of
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.ids import NodeId, ParticipantId
@@ -16,7 +16,7 @@ from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.vote_signing import ready_message
 from tests.vectors.levels.playing import ALDER, GOVERNOR, Play, vote_key
 
-MEANING = meaning_of(LEVELS[2])
+MEANING = level_digest(LEVELS[2])
 
 
 def ready(play: Play, *members: int, until_ms: int | None = None, level: int = 2, meaning: bytes = MEANING) -> tuple[Ready, ...]:  # fmt: skip

@@ -7,7 +7,7 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from tallystick import Settled, verify_receipt
-from tallystick.cli.bootstrap.spare_node import Prepared, prepare_spare
+from tallystick.cli.bootstrap.spare_node import PreparedSpare, prepare_spare
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
@@ -18,7 +18,7 @@ OLD, SPARE = 1, 501
 PATIENCE_S = 120.0
 
 
-def network_with_spare(folder: Path) -> tuple[RunningNetwork, Prepared]:
+def network_with_spare(folder: Path) -> tuple[RunningNetwork, PreparedSpare]:
     """Four members that know the spare's TLS key, and the spare's folder."""
     network = RunningNetwork(folder)
     port = free_base_port(2)
@@ -56,7 +56,7 @@ def pay(wallet: BlockingWallet, network: RunningNetwork, count: int) -> int:
     return epochs_shown
 
 
-def activate(network: RunningNetwork, made: Prepared) -> None:
+def activate(network: RunningNetwork, made: PreparedSpare) -> None:
     """As the bank's operator does it, at the command line."""
     words = ["activate-spare", "--member", str(OLD), "--spare", str(SPARE), "--json"]
     words += ["--vote-key", made.keys.vote_key.hex()]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import local_services
-from localnet.network import Trouble
+from localnet.network import ScriptError
 
 
 def test_a_network_is_named_by_its_folder_or_its_file(tmp_path: Path) -> None:
@@ -15,7 +15,7 @@ def test_a_network_is_named_by_its_folder_or_its_file(tmp_path: Path) -> None:
     assert local_services.network_in(tmp_path) == tmp_path
     assert local_services.network_in(tmp_path / "network.json") == tmp_path
     assert local_services.network_in(None) is None
-    with pytest.raises(Trouble, match=r"mistyped: network\.json not found"):
+    with pytest.raises(ScriptError, match=r"mistyped: network\.json not found"):
         local_services.network_in(tmp_path / "mistyped")
 
 
@@ -46,7 +46,7 @@ def test_a_server_of_another_user_is_not_said_to_be_down(tmp_path: Path) -> None
     if me == 0:  # root may enter any folder
         os.seteuid(65_534)
     try:
-        with pytest.raises(Trouble, match="run this command with sudo"):
+        with pytest.raises(ScriptError, match="run this command with sudo"):
             local_services.kept_of(theirs)
     finally:
         os.seteuid(me)
@@ -54,5 +54,5 @@ def test_a_server_of_another_user_is_not_said_to_be_down(tmp_path: Path) -> None
 
 def test_a_folder_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(Trouble, match="Not a directory"):
+    with pytest.raises(ScriptError, match="Not a directory"):
         local_services.make_open(tmp_path / "file" / "services")

@@ -39,7 +39,7 @@ from tallystick.network.proofs.expiry_windows import (
 )
 from tallystick.network.proofs.json_format import receipt_to_document, to_document
 from tallystick.network.proofs.merkle import Tree, leaf_hash
-from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, sought
+from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, lowest_authorized_entry
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import (
     BUNDLE,
@@ -187,7 +187,7 @@ class Ledger:
             for each in self.receipts.values()
             if window_start(decode(each.transaction).valid_until_ms, width) == start_ms
         )
-        place = sought(account, id_, digest)
+        place = lowest_authorized_entry(account, id_, digest)
         at = bisect_left(entries, place)
         if at < len(entries) and entries[at][:84] == place[:84]:
             return entries[at][-32:]

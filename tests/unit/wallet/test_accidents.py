@@ -174,7 +174,7 @@ def test_an_interruption_before_anything_was_sent_says_so(
 def test_what_a_terminal_cannot_show_is_written_out_and_is_no_accident(desk: Desk) -> None:
     line = f"PYTHONIOENCODING=latin-1 {TALLYSTICK} account show --json"
     assert shell(desk, line)[0] == 0
-    with output.patient_output() as printed:
+    with output.safe_output() as printed:
         printed.write("")
     assert printed.lost is None
 

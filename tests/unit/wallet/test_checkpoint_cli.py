@@ -8,7 +8,7 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.network.proofs.checkpoints import KeptCheckpoint, document_from_bytes, note_of
+from tallystick.network.proofs.checkpoints import StoredCheckpoint, document_from_bytes, note_of
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
@@ -73,7 +73,7 @@ def test_a_note_of_a_later_epoch_needs_the_document_that_leads_to_its_members(fo
     members = MemberSet.of(document.epochs[-1].members, "pbft")
     text = document.checkpoint.statement.head(network.genesis).text().encode()
     lines = tuple(CertVote(NodeId(each), vote_key(0x10 + each).sign(text)) for each in (0, 2, 101))
-    note = note_of(KeptCheckpoint(document.checkpoint, lines), network.genesis, members)
+    note = note_of(StoredCheckpoint(document.checkpoint, lines), network.genesis, members)
     (folder / "later.note").write_text(note.text())
     (folder / "later.json").write_text(PUBLISHED["file_epoch_1"])
     alone = run(folder, "later.note")

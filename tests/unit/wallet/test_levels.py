@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of
-from tallystick.contracts.upgrade import ready_wanted
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.contracts.upgrade import ready_count_required
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import Epoch, NodeId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -32,7 +32,7 @@ from tallystick.wallet.reads.protocol_level import network_level
 from tallystick.wallet.transport.responses import StatusAnswer
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
 
-MEANING = meaning_of(LEVELS[2])
+MEANING = level_digest(LEVELS[2])
 HALF_AN_HOUR_MS = 1_800_000
 
 
@@ -74,7 +74,7 @@ def test_all_four_members_are_needed_so_that_the_network_survives_a_failure_afte
 def test_the_wallet_wants_as_many_as_the_ledger(engine: Any) -> None:
     for count in range(1, 65):
         members = MemberSet(Epoch(0), {NodeId(each): bytes([each]) for each in range(count)}, engine)  # fmt: skip
-        assert wanted_of(members) == ready_wanted(members)
+        assert wanted_of(members) == ready_count_required(members)
 
 
 def test_what_the_ledger_would_not_count_is_left_out_and_named(network: SmallNetwork) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from tallystick.common.terminal_output import Patient
+from tallystick.common.terminal_output import SafeStream
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.wallet.cli.output import show_table
@@ -157,7 +157,7 @@ def test_what_an_encoding_lacks_is_written_out() -> None:
         encoding = "ascii"
 
     window = Latin()
-    printed = Patient(window)  # type: ignore[arg-type]
+    printed = SafeStream(window)  # type: ignore[arg-type]
     printed.write("Zürich …")
     assert (window.text, printed.lost) == ("Z\\xfcrich \\u2026", None)
 

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts.aml.evaluation import JUDGEMENTS
-from tallystick.contracts.protocol_levels import LEVELS, meaning_of
+from tallystick.contracts.aml.evaluation import AML_EVALUATORS
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.receipt_leaves import LEAVES
 from tallystick.contracts.state_machine import work_of
 from tallystick.network.wire import bounds
@@ -46,7 +46,7 @@ def test_the_play_writes_the_history_that_stands_there(level: int) -> None:
 
 
 def test_a_level_that_has_been_brought_out_means_the_same_for_ever() -> None:
-    assert {level: meaning_of(LEVELS[level]).hex() for level in MEANINGS} == MEANINGS
+    assert {level: level_digest(LEVELS[level]).hex() for level in MEANINGS} == MEANINGS
 
 
 def test_level_3_keeps_what_its_history_cannot_show() -> None:
@@ -78,11 +78,11 @@ def test_level_3_keeps_what_its_history_cannot_show() -> None:
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_a_level_names_code_that_there_is(level: int) -> None:
-    assert LEVELS[level].aml in JUDGEMENTS
+    assert LEVELS[level].aml in AML_EVALUATORS
     assert LEVELS[level].leaf in LEAVES
 
 
 def test_a_field_that_came_later_counts_only_where_a_level_uses_it() -> None:
     first, other = LEVELS[1], replace(LEVELS[1], aml=2)
-    assert meaning_of(replace(first, aml=1)).hex() == MEANINGS[1]
-    assert meaning_of(other) != meaning_of(first)
+    assert level_digest(replace(first, aml=1)).hex() == MEANINGS[1]
+    assert level_digest(other) != level_digest(first)

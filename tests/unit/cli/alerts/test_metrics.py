@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from tallystick.cli.alerts.alert_rule import Alarm
 from tallystick.cli.alerts.prometheus_config import ALARMS
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.dependencies import PARTS
 from tallystick.node.api.metrics import Meters
@@ -20,15 +20,15 @@ from tallystick.node.config import load_config
 from tallystick.server.auth.oidc_discovery import Issuers
 from tallystick.server.http.access_control import Gate
 from tallystick.server.http.middleware import Front, make_frame
-from tallystick.server.process.credential_expiry import Expiring, Expiry, Kind
+from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_quotas import sharing_gauge
 from tallystick.services.books.api.status_handlers import BooksGauges
 from tallystick.services.books.cache.metrics import CacheMeters
-from tallystick.services.fraud.health import Progress as FraudProgress
+from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.metrics import Watch
-from tallystick.services.relay.health import Meters as RelayMeters
-from tallystick.services.relay.publisher import Progress
+from tallystick.services.relay.health import RelayCollector as RelayMeters
+from tallystick.services.relay.publisher import RelayStatus
 
 BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
 """Labels that prometheus.yml gives to all that a server says."""
@@ -38,11 +38,11 @@ BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
 def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     """Name → labels, from the registries that the servers show."""
     folder = tmp_path_factory.mktemp("network")
-    found(Plan(folder, members=2, banks=2), 1_700_000_000_000)
+    found(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
     others = CollectorRegistry()
-    others.register(RelayMeters(Progress()))
+    others.register(RelayMeters(RelayStatus()))
     others.register(FraudProgress())
-    expiring = Expiring(lambda: [Expiry(Kind.TOKEN, "books", 1)])
+    expiring = ExpiryMonitor(lambda: [Expiry(CredentialKind.TOKEN, "books", 1)])
     expiring.look()
     others.register(expiring)
     BooksGauges(others)

@@ -9,7 +9,12 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.alerts.alert_rule import MANUAL, Alarm
-from tallystick.cli.alerts.prometheus_config import ALARMS, CAUSES, Watched, rules_file
+from tallystick.cli.alerts.prometheus_config import (
+    ALARMS,
+    INHIBIT_RULES,
+    MonitoredNetwork,
+    rules_file,
+)
 from tallystick.cli.alerts.yaml_writer import to_yaml
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -69,7 +74,7 @@ HEALTHY = {
 }
 """Series → its value in each minute. Time begins at 0 here, so what expires does so in ten years."""
 
-WATCHED = Watched("n", (), "token", token_end_s=300_000_000)
+WATCHED = MonitoredNetwork("n", (), "token", token_end_s=300_000_000)
 DAY = 86_400
 WRONG = {
     "NodeDown": ('up{tallystick="member"}', "0"),
@@ -150,7 +155,7 @@ def test_the_manual_says_how_urgent_each_alarm_is() -> None:
 
 def test_what_holds_an_alarm_back_is_an_alarm_itself() -> None:
     names = {each.name for each in ALARMS}
-    for cause, held_back, _ in CAUSES:
+    for cause, held_back, _ in INHIBIT_RULES:
         assert set(cause.split("|")) <= names
         assert held_back == ".+" or set(held_back.split("|")) <= names
 

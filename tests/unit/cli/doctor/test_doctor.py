@@ -12,9 +12,9 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.doctor.findings import Verdict
-from tallystick.cli.doctor.node_files import look_at_node
+from tallystick.cli.doctor.node_files import diagnose_node
 from tallystick.node.config import load_config
 from tallystick.testing import free_base_port
 from tests.unit.cli.whole_command import have_whole_command
@@ -43,7 +43,7 @@ def held_ports(count: int) -> Iterator[int]:
 def network(tmp_path: Path) -> Iterator[Path]:
     """Two members' folders, with ports that this test holds."""
     with held_ports(8) as base:
-        found(Plan(tmp_path / "net", members=2, banks=2, base_port=base), NOW_MS)
+        found(NetworkPlan(tmp_path / "net", members=2, banks=2, base_port=base), NOW_MS)
         yield tmp_path / "net"
 
 
@@ -75,13 +75,13 @@ def test_who_may_not_see_a_nodes_files_hears_that_and_no_all_clear() -> None:
     with TemporaryDirectory() as name, held_ports(8) as base:
         folder = Path(name)
         folder.chmod(0o755)
-        found(Plan(folder / "net", members=2, banks=2, base_port=base), NOW_MS)
+        found(NetworkPlan(folder / "net", members=2, banks=2, base_port=base), NOW_MS)
         config = folder / "net" / "nodes" / "bank-a" / "node.toml"
         nobody, settings = 65_534, load_config(config)
         process = os.fork()
         if process == 0:
             os.setresuid(nobody, nobody, nobody)
-            said = [each for each in look_at_node(settings) if each.about == "node's files"]
+            said = [each for each in diagnose_node(settings) if each.about == "node's files"]
             os._exit(0 if said and said[0].verdict is Verdict.LOOK else 1)
         assert os.waitpid(process, 0)[1] == 0
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.doctor.peers import look_at_peers
+from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.network.transport.peer_connections import Peer
 from tallystick.network.transport.tls import Identity, listening_context, make_identity, spki_hash
 from tallystick.network.wire.ids import NodeId
@@ -59,7 +59,7 @@ def listening(
 def asked(known: dict[str, Identity], port: int) -> Finding:
     certificate = known["peer"].certificate.read_text()
     peer = Peer(PEER, "bank-b", spki_hash(certificate.encode()), certificate, "127.0.0.1", port)
-    (finding,) = look_at_peers(ME, known["me"], [peer], 500)
+    (finding,) = diagnose_peers(ME, known["me"], [peer], 500)
     return finding
 
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.doctor.clock import look_at_clock
-from tallystick.cli.doctor.disk import WRITES, look_at_disk
+from tallystick.cli.doctor.clock import diagnose_clock
+from tallystick.cli.doctor.disk import WRITES, diagnose_disk
 from tallystick.cli.doctor.findings import Finding, Verdict
 from tallystick.cli.doctor.ports import listener
-from tallystick.cli.doctor.system_resources import look_at_machine
+from tallystick.cli.doctor.system_resources import diagnose_machine
 
 SOUND = {
     "proc/meminfo": "MemTotal: 8000000 kB\nMemAvailable: 7000000 kB\n",
@@ -25,7 +25,7 @@ def machine(root: Path, **changed: str) -> dict[str, Finding]:
     for name, text in {**SOUND, **changed}.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    return {finding.about: finding for finding in look_at_machine(root)}
+    return {finding.about: finding for finding in diagnose_machine(root)}
 
 
 def test_a_sound_machine_needs_nothing(tmp_path: Path) -> None:
@@ -52,7 +52,7 @@ def test_what_a_node_would_suffer_from_is_named(
 
 
 def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
-    for finding in look_at_machine(tmp_path):
+    for finding in diagnose_machine(tmp_path):
         if finding.about in ("memory", "swap", "overcommit"):
             assert finding.verdict is Verdict.LOOK
             assert "could not be checked" in finding.says
@@ -60,16 +60,16 @@ def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
 
 @pytest.mark.control("PCI 10.6.1", "`tallystick doctor` names a clock that nobody keeps")
 def test_a_clock_that_nobody_keeps_is_to_be_mended() -> None:
-    assert look_at_clock(lambda: (False, 16_000_000)).verdict is Verdict.MEND
-    assert look_at_clock(lambda: (True, 700_000)).verdict is Verdict.MEND
-    assert look_at_clock(lambda: (True, 700_000), precision_ms=1_000).verdict is Verdict.OK
+    assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.MEND
+    assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.MEND
+    assert diagnose_clock(lambda: (True, 700_000), precision_ms=1_000).verdict is Verdict.OK
 
 
 def test_a_clock_that_cannot_be_asked_is_not_called_well() -> None:
     def forbidden() -> tuple[bool, int]:
         raise PermissionError(1, "Operation not permitted")
 
-    found = look_at_clock(forbidden)
+    found = diagnose_clock(forbidden)
     assert found.verdict is Verdict.LOOK
     assert "Operation not permitted" in found.says
 
@@ -81,12 +81,12 @@ def test_a_clock_that_cannot_be_asked_is_not_called_well() -> None:
 def test_a_disk_is_judged_by_what_a_synced_write_takes(
     tmp_path: Path, seconds: float, verdict: Verdict
 ) -> None:
-    found = {each.about: each for each in look_at_disk(tmp_path, lambda _: [seconds] * WRITES)}
+    found = {each.about: each for each in diagnose_disk(tmp_path, lambda _: [seconds] * WRITES)}
     assert found["synced writes"].verdict is verdict
 
 
 def test_the_measure_leaves_nothing_behind_and_needs_no_folder_yet(tmp_path: Path) -> None:
-    found = {each.about: each for each in look_at_disk(tmp_path / "not" / "yet")}
+    found = {each.about: each for each in diagnose_disk(tmp_path / "not" / "yet")}
     assert (
         "of 32" in found["synced writes"].says or "implausibly fast" in found["synced writes"].says
     )

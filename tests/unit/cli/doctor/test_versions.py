@@ -9,7 +9,7 @@ from tallystick.cli.doctor.findings import Verdict
 
 
 def test_this_installation_runs_a_node() -> None:
-    found = {finding.about: finding for finding in versions.look_at_programs()}
+    found = {finding.about: finding for finding in versions.diagnose_software()}
     assert found["libraries"].verdict is Verdict.OK
 
 
@@ -18,7 +18,7 @@ def test_a_library_that_cannot_be_loaded_is_named_with_what_it_needs(
 ) -> None:
     """As where Python has no wheel of the database."""
     monkeypatch.setitem(sys.modules, "plyvel", None)
-    found = {finding.about: finding for finding in versions.look_at_programs()}
+    found = {finding.about: finding for finding in versions.diagnose_software()}
     assert found["libraries"].verdict is Verdict.MEND
     assert "libleveldb-dev" in found["libraries"].do
 
@@ -27,5 +27,5 @@ def test_functions_that_were_not_compiled_cost_time_and_nothing_else(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(versions, "COMPILED", ("tallystick.not_there",))
-    found = {finding.about: finding for finding in versions.look_at_programs()}
+    found = {finding.about: finding for finding in versions.diagnose_software()}
     assert found["compiled functions"].verdict is Verdict.LOOK

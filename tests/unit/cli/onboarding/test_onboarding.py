@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.cli import node_app
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.node.config import load_config
 
@@ -18,7 +18,7 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
     """Two members, and a third bank that runs none yet."""
-    found(Plan(tmp_path / "net", members=2, banks=3), NOW_MS)
+    found(NetworkPlan(tmp_path / "net", members=2, banks=3), NOW_MS)
     return tmp_path / "net"
 
 

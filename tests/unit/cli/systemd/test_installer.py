@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import Plan, found
-from tallystick.cli.systemd.installer import check_places, place
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.cli.systemd.installer import check_paths_visible, place
 from tallystick.cli.systemd.service_requirements import node_service
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
@@ -93,7 +93,7 @@ def test_a_link_that_the_service_itself_has_made_leads_to_nobody_s_file(
     root: Path, tmp_path: Path
 ) -> None:
     """Root installs anew, after somebody has got into the service."""
-    found(Plan(tmp_path / "net", members=1, banks=2), 1_700_000_000_000)
+    found(NetworkPlan(tmp_path / "net", members=1, banks=2), 1_700_000_000_000)
     config = load_config(tmp_path / "net" / "nodes" / "bank-a" / "node.toml")
     treasure = tmp_path / "treasure"
     config.vote_key.rename(treasure)
@@ -109,7 +109,7 @@ def test_a_configuration_that_services_do_not_see_is_refused_before_anything_cha
     service: Service,
 ) -> None:
     with pytest.raises(OperationalError, match="/root, which is hidden from services"):
-        check_places(replace(service, config=Path("/root") / "node.toml"))
+        check_paths_visible(replace(service, config=Path("/root") / "node.toml"))
 
 
 def test_a_user_that_is_missing_is_made(root: Path, service: Service) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import Plan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.cli.systemd.service_requirements import (
     backup_task,
     books_service,
@@ -36,7 +36,7 @@ EXPOSURE_MAX = 15
 @pytest.fixture(scope="module")
 def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("network")
-    found(Plan(folder, members=2, banks=2), NOW_MS)
+    found(NetworkPlan(folder, members=2, banks=2), NOW_MS)
     return folder
 
 

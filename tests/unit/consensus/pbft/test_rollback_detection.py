@@ -18,7 +18,7 @@ from tallystick.consensus.accountability.rollback_detection import (
 )
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, Proposal, ViewChange, Vote
 from tallystick.consensus.stall_status import Phase
-from tallystick.network.proofs.equivocation import Kind, about_block
+from tallystick.network.proofs.equivocation import Kind, block_statement
 from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase as VotePhase
@@ -71,7 +71,9 @@ def answer(table: Table, node: int, *statements: Statement) -> SignedStatementsR
 def statement(signer: int, phase: VotePhase, view: int, height: int, link: Link) -> Statement:
     vote = signed_vote(signer, phase, view, height, link, GENESIS)
     kind = Kind.PREPARE if phase is VotePhase.PREPARE else Kind.COMMIT
-    return Statement(kind, View(view), Height(height), about_block(link, GENESIS, vote.signature))
+    return Statement(
+        kind, View(view), Height(height), block_statement(link, GENESIS, vote.signature)
+    )
 
 
 # -- what a guard remembers --------------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from tallystick.network.ethereum.addresses import Holder
 from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
-from tallystick.network.ethereum.ledger_port import Block, ShownPayment, Wanted
+from tallystick.network.ethereum.ledger_port import Block, EthereumPayment, Wanted
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -13,7 +13,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 class Shelf:
     """Implements `Reads`. One payment a block, or none."""
 
-    payments: dict[int, ShownPayment] = field(default_factory=dict)
+    payments: dict[int, EthereumPayment] = field(default_factory=dict)
     holders: list[Holder] = field(default_factory=list)
     keys: dict[bytes, list[Holder]] = field(default_factory=dict)
     height: int = 0
@@ -21,10 +21,10 @@ class Shelf:
 
     def pay(
         self, payer: bytes, payee: bytes, amount_minor: int = 1, asset: str = "USD"
-    ) -> ShownPayment:
+    ) -> EthereumPayment:
         """The next block, with one payment."""
         self.height += 1
-        made = ShownPayment(
+        made = EthereumPayment(
             digest=self.height.to_bytes(32, "little"),
             height=self.height,
             index=0,
@@ -52,13 +52,13 @@ class Shelf:
             return None
         return Block(height, link_at(height), link_at(max(0, height - 1)), height * 1000)
 
-    def payments_in(self, height: int) -> Sequence[ShownPayment]:
+    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         return [self.payments[height]] if height in self.payments else []
 
-    def payment(self, digest: bytes) -> ShownPayment | None:
+    def payment(self, digest: bytes) -> EthereumPayment | None:
         return next((each for each in self.payments.values() if each.digest == digest), None)
 
-    def transfers(self, wanted: Wanted) -> Sequence[ShownPayment]:
+    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
         found = [
             each
             for each in self.payments.values()

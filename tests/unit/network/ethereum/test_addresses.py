@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.network.ethereum.addresses import Holder, found_at, payee_at, payer_of
+from tallystick.network.ethereum.addresses import Holder, payee_at, payer_of, resolve_address
 from tallystick.network.ethereum.errors import REVERTED, RpcError
 from tests.unit.network.ethereum.ledger import Shelf
 
@@ -49,7 +49,7 @@ def test_an_address_whose_key_has_moved_on_is_not_paid_by_guess() -> None:
 
 
 def test_nobody_is_paid_at_an_unknown_address() -> None:
-    assert found_at(Shelf(), STRANGER) is None
+    assert resolve_address(Shelf(), STRANGER) is None
     with pytest.raises(RpcError, match="bank to open an account") as refused:
         payee_at(Shelf(), STRANGER)
     assert refused.value.code == REVERTED

@@ -8,15 +8,15 @@ import pytest
 from tallystick.network.ethereum.erc20 import Assets
 from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.json_objects import log_document
-from tallystick.network.ethereum.ledger_port import ShownPayment
+from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import outcome_of
 from tallystick.wallet.web3.verified_reads import ProvenReads
 from vectors.examples import Network
-from vectors.receipts import Maker
+from vectors.receipts import ReceiptBuilder
 from vectors.receipts_v2 import of_later_kind, receipt2
 
-MAKE = Maker(Network())
+MAKE = ReceiptBuilder(Network())
 ASSETS = Assets(MAKE.network.genesis)
 TRANSFER = MAKE.transfer()
 KNOWN = receipt2(MAKE, TRANSFER)
@@ -25,7 +25,7 @@ KNOWN_PLACE = KNOWN.outcome.height, KNOWN.outcome.index
 
 
 def log_at(place: tuple[int, int]) -> Any:
-    payment = ShownPayment(
+    payment = EthereumPayment(
         KNOWN.outcome.digest, *place, bytes(32), 0, TRANSFER.account, TRANSFER.creditor,
         TRANSFER.asset, TRANSFER.amount_minor, settled=True,
     )  # fmt: skip

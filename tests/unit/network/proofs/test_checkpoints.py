@@ -12,8 +12,8 @@ from tallystick.network.proofs.checkpoints import (
     FORMAT,
     Checkpoint,
     CheckpointDocument,
-    KeptCheckpoint,
     Statement,
+    StoredCheckpoint,
     bitmap_of,
     check_checkpoint,
     check_note,
@@ -152,12 +152,12 @@ def test_a_cut_document_is_refused(cut: int) -> None:
 # -- as a note ---------------------------------------------------------------------------------------------------------
 
 
-def kept(*signers: int) -> KeptCheckpoint:
+def kept(*signers: int) -> StoredCheckpoint:
     text = STATEMENT.head(GENESIS).text().encode()
     lines = tuple(
         CertVote(NodeId(number), vote_key(0x10 + number).sign(text)) for number in signers
     )
-    return KeptCheckpoint(GOOD, lines)
+    return StoredCheckpoint(GOOD, lines)
 
 
 def test_the_note_of_a_quorum_verifies_against_the_members_vote_keys() -> None:

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from tallystick.network.proofs.equivocation import EVIDENCE, Evidence, Kind, verify_evidence
 from tallystick.network.proofs.equivocation_file import (
     EvidenceFile,
-    convict,
     evidence_from_bytes,
     evidence_to_bytes,
     name_of,
+    verify_evidence_file,
 )
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
@@ -86,7 +86,7 @@ def test_the_published_file_of_a_later_epoch_names_the_spare_that_lied_there() -
     text = VECTORS["block"]["evidence_epoch_1_file"].encode()
     file = evidence_from_bytes(text)
     assert evidence_to_bytes(file) == text
-    assert convict(file, GENESIS).ok
+    assert verify_evidence_file(file, GENESIS).ok
     assert (file.evidence.epoch, file.evidence.signer, len(file.epochs)) == (1, 101, 1)
     assert name_of(file, GENESIS) == "node-1"
 

@@ -12,21 +12,21 @@ from tallystick.network.proofs.equivocation import (
     Evidence,
     Kind,
     Said,
-    about_block,
-    about_changes,
-    about_view,
+    block_statement,
+    new_view_statement,
     signed_bytes,
     sorted_pair,
     verify_evidence,
+    view_change_statement,
 )
 from tallystick.network.proofs.equivocation_file import (
     EVIDENCE_FILE,
     EvidenceFile,
-    convict,
     evidence_from_bytes,
     evidence_to_bytes,
     evidence_to_document,
     name_of,
+    verify_evidence_file,
 )
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.validator_set import MemberSet
@@ -47,10 +47,13 @@ CHAINS: tuple[tuple[EpochStep, ...], ...] = ((), (FIRST,), (FIRST, SECOND))
 def twice(signer: int, epoch: int, kind: Kind = Kind.COMMIT, key: int | None = None) -> Evidence:
     """Two COMMITs at one place, or two VIEW-CHANGEs; member n signs with key n + 1."""
     unsigned, height = bytes(64), Height(9)
-    said = [about_block(link, PARENT, unsigned) for link in (ONE, OTHER)]
+    said = [block_statement(link, PARENT, unsigned) for link in (ONE, OTHER)]
     if kind is Kind.VIEW_CHANGE:
         height = Height(0)
-        said = [about_view(0, 0, 0, bytes(32), unsigned), about_view(1, 0, 8, ONE, unsigned)]
+        said = [
+            view_change_statement(0, 0, 0, bytes(32), unsigned),
+            view_change_statement(1, 0, 8, ONE, unsigned),
+        ]
     place = 1, CHAIN, 0, Epoch(epoch), NodeId(signer), kind, View(1), height
     draft = Evidence(*place, *sorted_pair(*said))
     secret = vote_key(signer + 1 if key is None else key)
@@ -63,7 +66,7 @@ def twice(signer: int, epoch: int, kind: Kind = Kind.COMMIT, key: int | None = N
 
 def reason(file: EvidenceFile) -> str:
     """Why it proves nothing; empty if it convicts."""
-    failed = convict(file, GENESIS).failed
+    failed = verify_evidence_file(file, GENESIS).failed
     return "" if failed is None else f"{failed.name}: {failed.sentence}"
 
 
@@ -73,7 +76,7 @@ def test_a_liar_of_any_epoch_is_named_from_genesis(
     epoch: int, liar: int, name: str, kind: Kind
 ) -> None:
     file = EvidenceFile(twice(liar, epoch, kind), CHAINS[epoch])
-    verdict = convict(file, GENESIS)
+    verdict = verify_evidence_file(file, GENESIS)
     assert verdict.ok, verdict.failed
     assert [check.name for check in verdict.checks] == ["members", "statements"]
     assert f"validator {liar} signed two different" in verdict.checks[-1].sentence
@@ -151,11 +154,11 @@ def honest_statements() -> list[tuple[Place, Said]]:
     for number, (kind, epoch, view) in enumerate(product(Kind, (0, 1), (0, 1))):
         for height in (1, 2) if kind in (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT) else (0,):
             link = Link(bytes([number, height]) * 16)
-            said = about_block(link, PARENT, bytes(64))
+            said = block_statement(link, PARENT, bytes(64))
             if kind is Kind.VIEW_CHANGE:
-                said = about_view(Phase.PREPARE, view, 1, link, bytes(64))
+                said = view_change_statement(Phase.PREPARE, view, 1, link, bytes(64))
             elif kind is Kind.NEW_VIEW:
-                said = about_changes(link, bytes(64))
+                said = new_view_statement(link, bytes(64))
             at = 1, CHAIN, 0, Epoch(epoch), NodeId(0), kind, View(view), Height(height)
             signature = vote_key(1).sign(signed_bytes(Evidence(*at, said, said), said))
             found.append(((kind, epoch, view, height), replace(said, signature=signature)))

@@ -32,7 +32,7 @@ from tallystick.network.proofs.non_inclusion import (
     ABSENCE,
     Absence,
     check_absence,
-    sought,
+    lowest_authorized_entry,
     verify_absence,
 )
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, EXIT_VERIFIED
@@ -43,7 +43,7 @@ from tallystick.network.wire.genesis import GENESIS
 from tallystick.network.wire.reason_codes import RejectReason
 from vectors.examples import Network, example_genesis
 from vectors.non_inclusion import (
-    Shown,
+    ClosedWindowState,
     example_absences,
     example_entries,
     false_absences,
@@ -207,7 +207,7 @@ def test_it_verifies_exactly_if_no_authorised_entry_is_the_digests_own(
     honest = shown.absence(LOST)
     assert verify_absence(honest, NETWORK.genesis).ok is not ordered
     picked = replace(honest.proof, before=shown.neighbour(low - 1), after=shown.neighbour(high))
-    place = bisect_left(shown.entries, sought(LOST.account, LOST.id, DIGEST))
+    place = bisect_left(shown.entries, lowest_authorized_entry(LOST.account, LOST.id, DIGEST))
     true = not ordered and (low, min(high, len(shown.entries))) == (place, place)
     verdict = verify_absence(replace(honest, proof=picked), NETWORK.genesis)
     if low <= len(shown.entries):  # else both are left out, as at the end of the window
@@ -224,5 +224,5 @@ def test_the_layout_of_an_entry_is_the_formats() -> None:
 
 def test_the_examples_are_of_this_network() -> None:
     assert isinstance(TRUE["between"], Absence)
-    assert isinstance(shown_of(NETWORK, []), Shown)
+    assert isinstance(shown_of(NETWORK, []), ClosedWindowState)
     assert GENESIS.encode(NETWORK.genesis) == GENESIS.encode(example_genesis())

@@ -14,16 +14,16 @@ from tallystick.network.handshake import (
     Refusal,
     back_off_ms,
     dials,
+    hello_error,
     hello_frame,
-    objection,
     refusal_frame,
     session_message,
 )
 from tallystick.network.peer_rate_limits import (
-    BANISHED_MS,
     BUDGETS,
     GARBAGE_FORGOTTEN_MS,
     GARBAGE_MAX,
+    PEER_BAN_MS,
     Bucket,
     PeerBudget,
     Rate,
@@ -77,8 +77,8 @@ def test_back_off_doubles_from_its_floor_to_its_cap_and_is_spread_over_half() ->
 
 
 def test_two_nodes_of_one_network_have_no_objection() -> None:
-    assert objection(hello(1), hello(2), NodeId(2)) is None
-    assert objection(hello(1), hello(1_000, role=1), NodeId(1_000)) is None
+    assert hello_error(hello(1), hello(2), NodeId(2)) is None
+    assert hello_error(hello(1), hello(1_000, role=1), NodeId(1_000)) is None
 
 
 @pytest.mark.parametrize(
@@ -93,11 +93,11 @@ def test_two_nodes_of_one_network_have_no_objection() -> None:
     ],
 )
 def test_a_stranger_is_refused_in_words(theirs: Hello, words: str) -> None:
-    assert words in str(objection(hello(1), theirs, NodeId(2)))
+    assert words in str(hello_error(hello(1), theirs, NodeId(2)))
 
 
 def test_a_mirror_is_refused() -> None:
-    assert "both ends" in str(objection(hello(2), hello(2), NodeId(2)))
+    assert "both ends" in str(hello_error(hello(2), hello(2), NodeId(2)))
 
 
 def test_hello_and_refusal_survive_the_wire_and_other_channels_say_nothing_here() -> None:
@@ -148,10 +148,10 @@ def test_every_channel_has_a_budget_that_takes_its_largest_frame() -> None:
 def test_garbage_is_forgiven_up_to_its_bound_and_one_more_banishes_for_a_while() -> None:
     budget = PeerBudget(now_ms=0)
     assert not any(budget.garbage(0) for _ in range(GARBAGE_MAX))
-    assert not budget.banished(0)
+    assert not budget.is_banned(0)
     assert budget.garbage(1)
-    assert budget.banished(BANISHED_MS)
-    assert not budget.banished(1 + BANISHED_MS)
+    assert budget.is_banned(PEER_BAN_MS)
+    assert not budget.is_banned(1 + PEER_BAN_MS)
     assert budget.garbage_total == GARBAGE_MAX + 1
 
 

@@ -9,11 +9,11 @@ import pytest
 from tallystick.network.wire.printable_chars import PRINTABLE
 from tallystick.network.wire.text_checks import (
     WHITE_SPACE,
-    has_young_letters,
+    ascii_lower,
+    has_recent_unicode,
     is_code,
     is_name,
     is_printable,
-    small,
     trimmed,
 )
 
@@ -73,7 +73,7 @@ def test_codes_are_capitals_and_digits_of_ascii():
 
 
 def test_only_ascii_capitals_become_small():
-    assert small("SETTLED, ÄÖ \u0130") == "settled, ÄÖ \u0130"
+    assert ascii_lower("SETTLED, ÄÖ \u0130") == "settled, ÄÖ \u0130"
 
 
 def test_white_space_goes_from_the_ends_alone():
@@ -81,7 +81,7 @@ def test_white_space_goes_from_the_ends_alone():
 
 
 def test_young_letters_are_those_that_python_3_11_does_not_print():
-    young = [each for each in EVERY if has_young_letters(each)]
+    young = [each for each in EVERY if has_recent_unicode(each)]
     assert len(young) == 154_810 - 144_516
     assert all(map(is_printable, young))
     if sys.version_info < (3, 12):

@@ -20,11 +20,11 @@ from tallystick.node.core.effects import (
     DiskBatch,
     Effects,
     Halt,
-    Hearsay,
     Outgoing,
-    Promise,
     Readable,
     Reply,
+    SendAfterSync,
+    SendNow,
     TraceEvent,
 )
 from tallystick.node.core.events import (
@@ -226,7 +226,7 @@ class Lab:
 
     def _release(self, box: Box, outgoing: Outgoing) -> None:
         match outgoing:
-            case Promise(to, frame) | Hearsay(to, frame):
+            case SendAfterSync(to, frame) | SendNow(to, frame):
                 self.sent.append((box.node, to, frame))
                 for other in self.boxes.values():
                     aimed = other is not box and to in (None, other.node)

@@ -6,7 +6,7 @@ from msgspec.structs import replace as changed
 
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
-from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, level_in, meaning_of
+from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, level_digest, level_in
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel
@@ -68,7 +68,7 @@ class Levels(Lab):
 
     def raises(self, *ready: int, valid_for_ms: int = 600_000, level: int = 2) -> bytes:
         """A raise to this level for which these members are ready; none are named: all."""
-        meaning, until_ms = meaning_of(LEVELS[level]), self.now_ms + 600_000
+        meaning, until_ms = level_digest(LEVELS[level]), self.now_ms + 600_000
         said = ready_message(self.purse.chain, 0, level, meaning, until_ms)
         words = tuple(
             Ready(NodeId(each), until_ms, self.keys.sign_for_the_ledger(each, said))

@@ -5,7 +5,7 @@ import pytest
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.block_time import (
     TimeOfDay,
-    believable_at,
+    acceptable_at,
     clock_alarm,
     shown,
     stamp,
@@ -22,7 +22,7 @@ def test_a_leader_stamps_its_clock_but_never_before_the_parent() -> None:
 
 
 def test_a_time_is_believable_from_the_precision_on() -> None:
-    assert believable_at(10_500, PARAMETERS) == 10_000
+    assert acceptable_at(10_500, PARAMETERS) == 10_000
 
 
 @pytest.mark.parametrize(("view_age", "allowed_ms"), [(0, 5_000), (1, 10_000), (3, 20_000), (-2, 5_000)])  # fmt: skip

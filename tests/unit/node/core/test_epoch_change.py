@@ -18,8 +18,8 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import describe
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.messages import AskBlocks, Held
-from tallystick.node.core.non_voter import Bystander
+from tallystick.node.core.messages import BlocksRequest, Held
+from tallystick.node.core.non_voter import NonVoterEngine
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.catch_up import SETTLE_MS
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
@@ -143,7 +143,7 @@ def test_an_id_that_was_put_out_signs_nothing_ever_again() -> None:
     assert not lab.said(1)
     assert not [each for each in lab.said_bodies(1) if isinstance(each, Held)]
     assert lab.box(1).guard.read() == guard
-    assert isinstance(lab.core(1)._engine, Bystander)
+    assert isinstance(lab.core(1)._engine, NonVoterEngine)
     assert "rejoin under a spare id" in lab.core(1).status().waiting.unblocks
     assert "an epoch whose validator set" in lab.core(FRESH).status().waiting.unblocks
     assert lab.level()
@@ -302,17 +302,17 @@ def test_messages_of_other_epochs_are_dropped_and_a_later_one_leads_to_a_questio
     lab = Epochs(running=(2,))
     later = StatusReport(Epoch(5), View(0), True, Height(9))
     lab.say(0, 2, later)
-    assert not [each for each in lab.said_catch_up(2) if isinstance(each, AskBlocks)]
+    assert not [each for each in lab.said_catch_up(2) if isinstance(each, BlocksRequest)]
     lab.pass_time(150)
     assert not [
-        each for each in lab.said_catch_up(2) if isinstance(each, AskBlocks)
+        each for each in lab.said_catch_up(2) if isinstance(each, BlocksRequest)
     ]  # nobody is up
     lab.start(0)
     lab.settle()
     for _ in range(50):
         lab.say(0, 2, later)
     lab.pass_time(999)
-    asked = [each for each in lab.said_catch_up(2) if isinstance(each, AskBlocks)]
+    asked = [each for each in lab.said_catch_up(2) if isinstance(each, BlocksRequest)]
     assert 1 <= len(asked) <= 2
     assert not lab.core(2).catch_up.behind
 

@@ -10,7 +10,7 @@ from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import ReplaceKeys
 from tallystick.node.core.events import Submit, Wait
-from tallystick.node.core.messages import AskBodies
+from tallystick.node.core.messages import BodiesRequest
 from tests.sim.crypto import spend_public
 from tests.unit.node.core.lab import STEADY, Lab
 
@@ -91,7 +91,7 @@ def test_members_that_know_the_new_key_already_still_take_such_a_body_for_a_bloc
     assert outcome(lab, 3, settled).status == Status.SETTLED
     assert len(set(lab.heights())) == 1
     for asks in (2, 3):
-        assert any(isinstance(said, AskBodies) for said in lab.said_bodies(asks))
+        assert any(isinstance(said, BodiesRequest) for said in lab.said_bodies(asks))
     place = lab.answer(3, old)
     assert place.state == "final"
     assert lab.core(3).reader.receipt(place.height, place.index).outcome.status == Status.REJECTED

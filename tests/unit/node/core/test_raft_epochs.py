@@ -10,7 +10,7 @@ from tallystick.consensus.raft.messages import MESSAGE, AppendEntries, Countersi
 from tallystick.network.proofs import verifier
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis
-from tallystick.node.core.non_voter import Bystander
+from tallystick.node.core.non_voter import NonVoterEngine
 from tests.sim.crypto import VoteKeys
 from tests.sim.plan import Plan
 from tests.sim.workload import genesis_of
@@ -49,7 +49,7 @@ def test_a_spare_takes_its_members_place_and_payments_go_on(lab: Epochs) -> None
     assert lab.epochs() == dict.fromkeys((0, 1, 2, 3, SPARE, FRESH), 1)
     assert [lab.core(node).votes for node in (0, 1, 2, 3, SPARE, FRESH)] == [True, False, True, True, True, False]  # fmt: skip
     assert isinstance(lab.core(SPARE)._engine, Raft)
-    assert isinstance(lab.core(1)._engine, Bystander)
+    assert isinstance(lab.core(1)._engine, NonVoterEngine)
     lab.sent.clear()
     paid = [settled(lab, node, lab.pay()) for node in (0, 2, 3, SPARE)]
     assert min(paid) > closing
@@ -214,5 +214,5 @@ def test_who_was_put_out_while_it_was_down_learns_of_it_though_nobody_speaks_to_
     lab.settle()
     lab.pass_time(5_000)
     assert lab.epochs()[1] == 1
-    assert isinstance(lab.core(1)._engine, Bystander)
+    assert isinstance(lab.core(1)._engine, NonVoterEngine)
     assert lab.level()

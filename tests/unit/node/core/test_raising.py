@@ -7,7 +7,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change
-from tallystick.node.core.messages import BODY_MESSAGE, Forward, GiveBodies
+from tallystick.node.core.messages import BODY_MESSAGE, BodiesResponse, Forward
 from tests.unit.node.core.raising import BUSY, GoneBack, Levels
 
 
@@ -17,7 +17,7 @@ def sent_to(lab: Levels, raw: bytes) -> set[int | None]:
     for _, to, frame in lab.sent:
         if frame[0] == Channel.BODIES:
             said = BODY_MESSAGE.decode(frame[1:])
-            if isinstance(said, Forward | GiveBodies) and raw in said.bodies:
+            if isinstance(said, Forward | BodiesResponse) and raw in said.bodies:
                 found.add(to)
     return found
 

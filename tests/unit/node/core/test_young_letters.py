@@ -4,7 +4,7 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeMembers
-from tallystick.network.wire.transactions.field_checks import field_fault, young_name_fault
+from tallystick.network.wire.transactions.field_checks import field_fault, recent_unicode_name_fault
 from tests.unit.node.core.lab import Lab
 
 SHAKING_FACE = "\U0001fae8"
@@ -25,7 +25,7 @@ def test_a_client_is_refused_a_name_that_would_halt_members_of_the_earlier_relea
 
 def test_a_block_with_such_a_name_is_valid():
     change = naming(Lab(), "Bank " + SHAKING_FACE)
-    assert young_name_fault(change) is not None
+    assert recent_unicode_name_fault(change) is not None
     assert field_fault(change) is None
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.repair.rebuild import Rebuilding
+from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import EXIT_SOUND, Depth
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.test_epoch_change import Epochs, settled
@@ -65,7 +65,7 @@ def test_it_is_rebuilt_across_the_change_whoever_gives_a_block(lab: Epochs) -> N
         }
         target = MemoryStore()
         peer = Peer(lab, node=2)
-        work = Rebuilding(lab.genesis, MemoryStore(source), target, peer.ask, lab.keys.verify)
+        work = LedgerRebuilder(lab.genesis, MemoryStore(source), target, peer.ask, lab.keys.verify)
         made_again = asyncio.run(work.run(ledger.height))
         assert made_again.link == ledger.link
         assert target.snapshot()[EPOCH_1] == rows[EPOCH_1]

@@ -9,7 +9,7 @@ from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, NEWEST, Level
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
@@ -50,7 +50,7 @@ def test_a_repair_executes_the_raise_again(lab: Levels, tmp_path: Path) -> None:
     rows = rows_of(lab, 3)
     damaged = {**rows, schema.RECORD + LEVEL_KEY: LEVEL.encode(LevelRecord(1, 2)) + b"x"}
     folder = on_disk(tmp_path, damaged)
-    node = Node(folder, lab.genesis, True, lab.box(3).guard.read())
+    node = RepairTarget(folder, lab.genesis, True, lab.box(3).guard.read())
     asyncio.run(repair(node, Peer(lab, 1).ask, check_vote=lab.keys.verify))
     assert rows_in(folder)[schema.RECORD + LEVEL_KEY] == rows[schema.RECORD + LEVEL_KEY]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tallystick.consensus.pbft.messages import ViewChange
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.test_epoch_change import Epochs, settled
 from tests.unit.node.maintenance.disk import on_disk, rows_in
@@ -32,7 +32,7 @@ def test_a_member_repaired_across_the_boundary_begins_the_new_epoch_with_nothing
     last = int.from_bytes(rows[schema.FINAL][:8], "big")
     lost = schema.at_height(schema.BLOCK, last)
     folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != lost})
-    node = Node(folder, lab.genesis, True, guard)
+    node = RepairTarget(folder, lab.genesis, True, guard)
     done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
     assert done.height == closing
 

@@ -9,7 +9,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.backup.restore import restore
 from tallystick.node.maintenance.backup_segments import BACKED_UP
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.store_factory import open_ledger, scratch_in
 from tallystick.node.maintenance.verify.findings import EXIT_SOUND, Depth
 from tallystick.node.maintenance.verify.procedure import verify
@@ -80,7 +80,7 @@ def test_it_is_repaired_sealed_and_its_keyring_goes_with_it(lab: Lab, tmp_path: 
     open_store(folder, [KEY]).close()  # the log becomes a table
     table = max((folder / "ledger").glob("*.ldb"))
     flip(table, table.stat().st_size // 2)
-    node = Node(folder, lab.genesis, member=False, keys=[KEY])
+    node = RepairTarget(folder, lab.genesis, member=False, keys=[KEY])
     done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
     assert done.rebuilt
     assert done.findings
@@ -123,7 +123,7 @@ def test_a_member_whose_keyring_is_damaged_hears_one_instruction(lab: Lab, tmp_p
     folder = sealed(tmp_path, stored(lab))
     for name in ("keyring", "keyring.copy"):
         flip(folder / name, (folder / name).stat().st_size - 3)
-    node = Node(folder, lab.genesis, True, lab.box(0).guard.read(), keys=[KEY])
+    node = RepairTarget(folder, lab.genesis, True, lab.box(0).guard.read(), keys=[KEY])
     with pytest.raises(KeyringDamaged) as raised:
         asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
     assert str(raised.value).count("from a backup") == 1

@@ -14,8 +14,8 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
-from tallystick.node.maintenance.prune.unarchive import put_back
-from tallystick.node.maintenance.repair.rebuild import Rebuilding
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
+from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.waiting import SHORT, Waiting, with_every_end
@@ -89,7 +89,7 @@ def test_it_is_rebuilt_from_a_peer(stage: tuple[Waiting, dict[str, Outcome]]) ->
     lab, _ = stage
     rows, target = stored(lab), MemoryStore()
     source = MemoryStore({key: row for key, row in rows.items() if key[:1] == schema.LINK})
-    work = Rebuilding(lab.genesis, source, target, Peer(lab).ask, lab.keys.verify)
+    work = LedgerRebuilder(lab.genesis, source, target, Peer(lab).ask, lab.keys.verify)
     assert asyncio.run(work.run(lab.core(0).ledger.height)).link == lab.core(0).ledger.link
     for letter in (schema.RECORD, schema.ENDED, schema.ACCOUNT):
         assert table(target.snapshot(), letter) == table(rows, letter)
@@ -109,7 +109,7 @@ def test_old_blocks_go_with_their_ends_and_come_back(tmp_path: Path) -> None:
     assert prune(store, lab.genesis, archive).blocks > 7
     assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
     assert len(table(store.snapshot(), schema.ENDED)) < len(table(whole, schema.ENDED)) == 4
-    put_back(store, lab.genesis, archive, check_vote=lab.keys.verify)
+    restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
     assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
     assert ends_in(Ledger(lab.genesis, store), began) == ENDS | {"waits": Status.EXPIRED}
 

@@ -49,11 +49,11 @@ async def test_a_failing_disk_ends_the_process_and_a_divergence_does_not() -> No
     async def halted() -> str:
         return "operational error: fsync"
 
-    assert await observer.wait_beyond_repair(halted) == "operational error: fsync"
+    assert await observer.wait_for_fatal_halt(halted) == "operational error: fsync"
     now[0] = replace(now[0], halted="our execution differs from what a quorum certified height=8")
     with capture_logs() as lines, pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
-            await observer.wait_beyond_repair(halted)
+            await observer.wait_for_fatal_halt(halted)
     assert lines[0]["event"] == "divergence"
     assert observer.findings().divergence == now[0].halted
 

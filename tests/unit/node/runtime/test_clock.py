@@ -2,7 +2,7 @@
 
 import time
 
-from tallystick.node.runtime.clock import HOLD_MS, SAME_MS, WallClock
+from tallystick.node.runtime.clock import CLOCK_TOLERANCE_MS, HOLD_MS, WallClock
 
 START_MS = 1_000_000
 
@@ -60,7 +60,7 @@ def test_one_wrong_reading_never_counts() -> None:
 
 def test_a_difference_between_two_readings_is_no_change() -> None:
     machine = Machine()
-    machine.wall_ms += SAME_MS
+    machine.wall_ms += CLOCK_TOLERANCE_MS
     machine.pass_time(2 * HOLD_MS)
     assert machine.clock.ahead_ms == 0
     machine.wall_ms += 1
@@ -72,9 +72,9 @@ def test_small_steps_that_come_often_are_followed() -> None:
     """As of a guest whose host corrects its clock every 0.9 s."""
     machine = Machine()
     for _ in range(100):
-        machine.wall_ms += SAME_MS + 1
+        machine.wall_ms += CLOCK_TOLERANCE_MS + 1
         machine.pass_time(900)
-        assert abs(machine.clock() - machine.wall_ms) <= 3 * (SAME_MS + 1)
+        assert abs(machine.clock() - machine.wall_ms) <= 3 * (CLOCK_TOLERANCE_MS + 1)
 
 
 def test_a_wrong_reading_among_small_steps_does_not_count() -> None:

@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.runtime.config_reload import Rereading
+from tallystick.node.runtime.config_reload import ConfigReloader
 
 
 async def test_what_has_changed_is_told() -> None:
@@ -21,7 +21,7 @@ async def test_what_has_changed_is_told() -> None:
 
         return take_over
 
-    rereading = Rereading(prepare)
+    rereading = ConfigReloader(prepare)
     with capture_logs() as logs:
         await rereading.reread()
     assert story == ["read", "taken over"]
@@ -38,7 +38,7 @@ async def test_a_broken_file_changes_nothing_and_is_told(error: Exception) -> No
             raise broken.pop()
         return dict
 
-    rereading = Rereading(prepare)
+    rereading = ConfigReloader(prepare)
     with capture_logs() as logs:
         await rereading.reread()
     assert [each["event"] for each in logs] == ["configuration not taken over"]

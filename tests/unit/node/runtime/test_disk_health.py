@@ -11,7 +11,7 @@ import pytest
 from tallystick.node.runtime.crash_report import (
     RESERVE,
     RESERVE_BYTES,
-    reserve_room,
+    reserve_space,
     write_diagnosis,
     write_in_time,
 )
@@ -109,8 +109,8 @@ def halted(folder: Path, bytes_max: int) -> str:
 
 
 def test_on_a_full_disk_the_diagnosis_is_shorter_and_whole(tmp_path: Path) -> None:
-    reserve_room(tmp_path)
-    reserve_room(tmp_path)
+    reserve_space(tmp_path)
+    reserve_space(tmp_path)
     assert (tmp_path / RESERVE).stat().st_blocks * 512 >= RESERVE_BYTES
     path = Path(halted(tmp_path, RESERVE_BYTES))
     bundle = json.loads(path.read_text())
@@ -127,7 +127,7 @@ def test_a_diagnosis_that_cannot_be_written_leaves_no_empty_file(tmp_path: Path)
 
 
 def test_with_room_the_diagnosis_is_whole_and_the_reserve_stays(tmp_path: Path) -> None:
-    reserve_room(tmp_path)
+    reserve_space(tmp_path)
     path = write_diagnosis(tmp_path, 7, "a step failed", None, {"height": 3}, ())
     assert sorted(tmp_path.iterdir()) == [path, tmp_path / RESERVE]
 

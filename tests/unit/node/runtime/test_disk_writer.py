@@ -11,7 +11,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.runtime.disk_health import DiskHealth
-from tallystick.node.runtime.disk_writer import BATCHES_PER_WRITE_MAX, DiskWriter, Written
+from tallystick.node.runtime.disk_writer import BATCHES_PER_WRITE_MAX, DiskWriter, GroupCommit
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 
 
@@ -64,7 +64,7 @@ class Told:
         self.errors: list[Exception] = []
         self.changed = asyncio.Event()
 
-    def on_written(self, written: Written) -> None:
+    def on_written(self, written: GroupCommit) -> None:
         self.tokens += written.tokens
         self.changed.set()
 

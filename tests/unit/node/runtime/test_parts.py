@@ -39,13 +39,13 @@ from tallystick.node.runtime.signature_workers import (
 )
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.vote_signer import FileVoteSigner, write_vote_key
-from tallystick.server.process.log_redaction import BLOT, BYTES_SHOWN_MAX, ITEMS_MAX, plain
+from tallystick.server.process.log_redaction import BYTES_SHOWN_MAX, ITEMS_MAX, REDACTED, plain
 from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import (
     EXIT_DIED,
     EXIT_HALTED,
     EXIT_OK,
-    Part,
+    NodeComponent,
     Supervisor,
     run_process,
 )
@@ -217,13 +217,13 @@ def test_secrets_are_blotted_out_by_name_and_by_form() -> None:
         }
     )
     assert shown == {
-        "password": BLOT,
-        "vote_key": BLOT,
-        "Authorization": BLOT,
-        "seed": BLOT,
-        "nested": [{"tls_key": BLOT, "height": 3}],
-        "note": BLOT,
-        "header": BLOT,
+        "password": REDACTED,
+        "vote_key": REDACTED,
+        "Authorization": REDACTED,
+        "seed": REDACTED,
+        "nested": [{"tls_key": REDACTED, "height": 3}],
+        "note": REDACTED,
+        "header": REDACTED,
         "token": 17,
         "tls_key_hash": "01",
     }
@@ -258,7 +258,7 @@ def test_a_log_line_is_json_with_its_node_and_without_its_secrets() -> None:
         "link up",
         "bank-a",
         3,
-        BLOT,
+        REDACTED,
     )
     assert second["event"] == "broken pipe"
 
@@ -297,7 +297,7 @@ def test_a_start_is_told_where_a_service_sees_nothing_of_the_machine(
 # The supervisor -------------------------------------------------------------------------------------
 
 
-def _part(name: str, story: list[str], fails: str = "") -> Part:
+def _part(name: str, story: list[str], fails: str = "") -> NodeComponent:
     def act(verb: str) -> Callable[[], Awaitable[None]]:
         async def run() -> None:
             story.append(f"{verb} {name}")
@@ -306,7 +306,7 @@ def _part(name: str, story: list[str], fails: str = "") -> Part:
 
         return run
 
-    return Part(name, act("start"), act("stop"))
+    return NodeComponent(name, act("start"), act("stop"))
 
 
 async def _never() -> str:
@@ -358,7 +358,7 @@ async def test_a_background_task_that_dies_ends_the_node_in_order() -> None:
     async def stop() -> None:
         story.append("stop looking")
 
-    parts = [_part("disk", story), Part("looking", start, stop)]
+    parts = [_part("disk", story), NodeComponent("looking", start, stop)]
     with capture_logs() as logs:
         assert await Supervisor(parts, _never).run() == EXIT_DIED
     assert story == ["start disk", "stop looking", "stop disk"]

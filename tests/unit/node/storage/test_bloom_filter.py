@@ -111,7 +111,7 @@ def test_a_rotten_name_stops_the_node_and_is_never_taken_for_absent(tmp_path: Pa
 def test_names_that_were_deleted_leave_the_filter_while_it_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bloom_filter, "GONE_MIN", 10)
+    monkeypatch.setattr(bloom_filter, "DELETED_KEYS_MIN", 10)
     monkeypatch.setattr(bloom_filter, "RENEWED_PER_WRITE", 30)
     store = opened(tmp_path)
     store.write([names(100, 300)])

@@ -203,7 +203,7 @@ def test_a_row_under_a_wrong_name_is_refused_though_our_own_key_sealed_it(tmp_pa
     store.close()
 
 
-class _AllOneName(row_encryption.Names):
+class _AllOneName(row_encryption.RowKeyHasher):
     def __init__(self, hidden: bytes) -> None:
         super().__init__(bytes(32), frozenset())
         self._hidden = hidden
@@ -358,11 +358,13 @@ def test_a_copied_machine_draws_other_salts(tmp_path: Path) -> None:
 
 @pytest.mark.control("PCI 3.7.4", "a data key encrypts no more rows than its bound")
 def test_a_key_never_serves_more_rows_than_its_bound() -> None:
-    names = row_encryption.Names(bytes(32), frozenset())
+    names = row_encryption.RowKeyHasher(bytes(32), frozenset())
     with pytest.raises(InvariantError, match="exceeds the safe limit"):
-        row_encryption.Sealer(names, lambda: (1, bytes(32)), row_encryption.ROWS_PER_KEY_MAX + 1)
+        row_encryption.RowEncryptor(
+            names, lambda: (1, bytes(32)), row_encryption.ROWS_PER_KEY_MAX + 1
+        )
     with pytest.raises(InvariantError, match="more rows than one data key"):
-        row_encryption.Sealer(names, lambda: (1, bytes(32)), 2).sealed(
+        row_encryption.RowEncryptor(names, lambda: (1, bytes(32)), 2).sealed(
             {b"%d" % at: b"" for at in range(3)}
         )
 
@@ -370,8 +372,8 @@ def test_a_key_never_serves_more_rows_than_its_bound() -> None:
 def test_a_key_is_left_after_its_bytes_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(row_encryption, "BYTES_PER_KEY_MAX", 1_000)
     numbers = iter(range(1, 100))
-    sealer = row_encryption.Sealer(
-        row_encryption.Names(bytes(32), frozenset()), lambda: (next(numbers), os.urandom(32))
+    sealer = row_encryption.RowEncryptor(
+        row_encryption.RowKeyHasher(bytes(32), frozenset()), lambda: (next(numbers), os.urandom(32))
     )
     used = []
     for _ in range(4):

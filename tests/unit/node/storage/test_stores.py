@@ -12,7 +12,7 @@ from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
-from tallystick.node.storage.resident_table import INSIDE
+from tallystick.node.storage.resident_table import INTERNAL_TABLES
 from tallystick.node.storage.store_factory import open_store
 from tests.unit.node.maintenance.disk import flip
 
@@ -115,7 +115,7 @@ def test_memory_forgets_what_was_not_written_when_it_crashes() -> None:
     assert MemoryStore(store.snapshot()).get(b"a") == b"1"
 
 
-_KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[:1] not in INSIDE)
+_KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[:1] not in INTERNAL_TABLES)
 _BATCHES = st.lists(
     st.dictionaries(_KEYS, st.none() | st.binary(max_size=4), max_size=5), max_size=6
 )

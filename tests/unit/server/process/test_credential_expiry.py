@@ -18,11 +18,11 @@ from tallystick.node.api.credential_expiry import peer_certificate_end
 from tallystick.server.http.expiry_monitor import expiring_clients
 from tallystick.server.process.credential_expiry import (
     DAY_S,
-    Expiring,
+    CredentialKind,
     Expiry,
-    Kind,
+    ExpiryMonitor,
     expiry_of,
-    token_end,
+    token_expiry,
 )
 
 NOW_S = 1_767_600_000
@@ -38,7 +38,7 @@ def token(claims: object) -> bytes:
 )
 def test_each_step_towards_the_end_is_told_once() -> None:
     now_s, end_s = NOW_S, NOW_S + 100 * DAY_S
-    expiring = Expiring(lambda: [Expiry(Kind.TOKEN, "books", end_s)], lambda: now_s)
+    expiring = ExpiryMonitor(lambda: [Expiry(CredentialKind.TOKEN, "books", end_s)], lambda: now_s)
     told = []
     with structlog.testing.capture_logs() as lines:
         for day in range(102):
@@ -56,7 +56,9 @@ def test_each_step_towards_the_end_is_told_once() -> None:
 
 def test_a_renewed_one_is_told_again_when_its_own_time_comes() -> None:
     end_s = NOW_S + 5 * DAY_S
-    expiring = Expiring(lambda: [Expiry(Kind.CERTIFICATE, "bank-a", end_s)], lambda: NOW_S)
+    expiring = ExpiryMonitor(
+        lambda: [Expiry(CredentialKind.CERTIFICATE, "bank-a", end_s)], lambda: NOW_S
+    )
     with structlog.testing.capture_logs() as lines:
         expiring.look()
         end_s = NOW_S + 365 * DAY_S
@@ -70,8 +72,11 @@ def test_a_renewed_one_is_told_again_when_its_own_time_comes() -> None:
 
 
 def test_of_two_under_one_name_the_metric_has_the_earlier_end() -> None:
-    ends = [Expiry(Kind.CLIENT, "shop", NOW_S + 9), Expiry(Kind.CLIENT, "shop", NOW_S + 3)]
-    expiring = Expiring(lambda: ends, lambda: NOW_S)
+    ends = [
+        Expiry(CredentialKind.CLIENT, "shop", NOW_S + 9),
+        Expiry(CredentialKind.CLIENT, "shop", NOW_S + 3),
+    ]
+    expiring = ExpiryMonitor(lambda: ends, lambda: NOW_S)
     expiring.look()
     (family,) = expiring.collect()
     assert [(sample.labels, sample.value) for sample in family.samples] == [
@@ -81,7 +86,7 @@ def test_of_two_under_one_name_the_metric_has_the_earlier_end() -> None:
 
 def test_a_certificate_says_when_it_ends(tmp_path: Path) -> None:
     make_identity("bank-a", tmp_path / "tls.key", tmp_path / "tls.crt")
-    (found,) = expiry_of(Kind.CERTIFICATE, "bank-a", tmp_path / "tls.crt")
+    (found,) = expiry_of(CredentialKind.CERTIFICATE, "bank-a", tmp_path / "tls.crt")
     made_s = (tmp_path / "tls.crt").stat().st_mtime
     assert 0 <= made_s + VALID_DAYS * DAY_S - found.at_s <= 2 * DAY_S  # it began a day before
 
@@ -114,12 +119,12 @@ def test_of_a_client_with_two_certificates_the_later_end_counts(tmp_path: Path) 
         )
     (tmp_path / "principals.toml").write_text("".join(entries))
     found = list(expiring_clients(tmp_path / "principals.toml"))
-    assert found == [Expiry(Kind.CLIENT, "shop", NOW_S + 9)]
+    assert found == [Expiry(CredentialKind.CLIENT, "shop", NOW_S + 9)]
 
 
 def test_a_token_says_when_it_ends() -> None:
-    assert token_end(token({"exp": NOW_S})) == NOW_S
-    assert token_end(token({"exp": NOW_S + 0.5})) == NOW_S
+    assert token_expiry(token({"exp": NOW_S})) == NOW_S
+    assert token_expiry(token({"exp": NOW_S + 0.5})) == NOW_S
 
 
 @pytest.mark.parametrize(
@@ -132,6 +137,6 @@ def test_a_file_that_says_nothing_is_left_to_whoever_uses_it(
 ) -> None:
     path = tmp_path / "books.jwt"
     path.write_bytes(content)
-    assert list(expiry_of(Kind.TOKEN, "books", path)) == []
-    assert list(expiry_of(Kind.CERTIFICATE, "books", path)) == []
-    assert list(expiry_of(Kind.TOKEN, "books", tmp_path / "nothing")) == []
+    assert list(expiry_of(CredentialKind.TOKEN, "books", path)) == []
+    assert list(expiry_of(CredentialKind.CERTIFICATE, "books", path)) == []
+    assert list(expiry_of(CredentialKind.TOKEN, "books", tmp_path / "nothing")) == []

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.server.process.sd_notify import tell
+from tallystick.server.process.sd_notify import notify_service_manager
 
 
 def test_a_manager_that_listens_hears_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        tell("READY=1", "STATUS=on")
+        notify_service_manager("READY=1", "STATUS=on")
         assert manager.recv(100) == b"READY=1\nSTATUS=on"
 
 
@@ -20,11 +20,11 @@ def test_a_socket_without_a_file_is_known_too(monkeypatch: pytest.MonkeyPatch) -
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("")  # the kernel chooses a name
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + manager.getsockname()[1:].decode())
-        tell("STOPPING=1")
+        notify_service_manager("STOPPING=1")
         assert manager.recv(100) == b"STOPPING=1"
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "/there/is/none"])
 def test_without_a_manager_nothing_happens(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", address)
-    tell("READY=1")
+    notify_service_manager("READY=1")

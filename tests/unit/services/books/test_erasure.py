@@ -19,7 +19,7 @@ from tallystick.services.books.store import notes, payment_references
 from tallystick.services.personal_data.tables import link
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.cloud_events import common_headers, message_of, source_of
-from tallystick.services.relay.event_reader import Wanted as RelayWanted
+from tallystick.services.relay.event_reader import EventFilter as RelayWanted
 from tests.books.customers import BANK, two_customers
 
 TOPIC = RelayWanted(None, for_bank=True)

@@ -11,8 +11,8 @@ from sqlalchemy import text as text_
 
 from tallystick.cli.rules.books_history import BooksHistory
 from tallystick.cli.rules.chart import draw
-from tallystick.cli.rules.history_sources import LedgerHistory, PlayedHistory
-from tallystick.cli.rules.limit_simulation import Trial, replay
+from tallystick.cli.rules.history_sources import LedgerHistory, ReplayHistory
+from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay
 from tallystick.cli.rules.report import document_of, lines_of
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.governance_records import Limit, in_force
@@ -43,7 +43,7 @@ def limits(cap: int, rolling: int) -> tuple[NewLimit, ...]:
     )
 
 
-class TownHistory(PlayedHistory):
+class TownHistory(ReplayHistory):
     """The history of a town, from memory."""
 
     first = 1
@@ -138,7 +138,7 @@ async def test_the_books_name_payments_by_their_references(
         payment_references.note, books.keys, [((alice.account, b"r" * 32), "Rent, January")], 1
     )
 
-    def tried(look: object) -> tuple[Trial, list[str]]:
+    def tried(look: object) -> tuple[LimitsReplayResult, list[str]]:
         history = BooksHistory(look)  # type: ignore[arg-type]
         wish = limits(50_00, ROLLING_MINOR)
         trial = replay(history, wish, 1)

@@ -102,7 +102,7 @@ def check(scene: Scene, entries: Sequence[dict[str, Any]]) -> None:
 
 
 async def relayed(scene: Scene) -> list[dict[str, Any]]:
-    wanted = event_reader.Wanted(None, for_bank=True)
+    wanted = event_reader.EventFilter(None, for_bank=True)
     read = await scene.books.ask(event_reader.events_after, wanted, START, 100)
     assert read.is_level
     return [msgspec.to_builtins(each.entry) for each in read.events]

@@ -17,11 +17,11 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.fraud_tables import NOTICES, Reason
-from tallystick.services.fraud.attestations import Statements
-from tallystick.services.fraud.score_recorder import Record, recorded_until
-from tallystick.services.fraud.score_requests import Answers
-from tallystick.services.fraud.scorer import Watch
-from tallystick.services.fraud.stream_scorer import Stream
+from tallystick.services.fraud.attestations import ScoreAttester
+from tallystick.services.fraud.score_recorder import ResultBuffer, recorded_until
+from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Holder, Town, filled_books, town_genesis
 from tests.books.waiting import people_decide
@@ -42,12 +42,12 @@ class Bank:
     written: int
     """Blocks that the books have."""
 
-    async def start(self, watch: Watch | None = None) -> None:
+    async def start(self, watch: PaymentScorer | None = None) -> None:
         """A service begins, where the last one's record ends."""
-        watch = watch or Watch(strict())
-        self.answers = Answers(self.books, watch, Statements(self.town.genesis, self.speaker.account, self.signer))  # fmt: skip
-        record = Record(await self.books.database.read(recorded_until), HIGH)
-        self.stream = Stream(self.books, watch, record, self.answers)
+        watch = watch or PaymentScorer(strict())
+        self.answers = ScoreRequestHandler(self.books, watch, ScoreAttester(self.town.genesis, self.speaker.account, self.signer))  # fmt: skip
+        record = ResultBuffer(await self.books.database.read(recorded_until), HIGH)
+        self.stream = ScoringStream(self.books, watch, record, self.answers)
 
     @property
     def signer(self) -> LocalSigner:

@@ -4,21 +4,21 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from tallystick.services.fraud.model_builder import Size, practised
+from tallystick.services.fraud.model_builder import DatasetSize, synthetic_examples
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
-from tallystick.services.fraud.models.training import Trained, train
+from tallystick.services.fraud.models.training import TrainingResult, train
 from tallystick.services.fraud.training_examples import Example
 
-SMALL = Size(days=10, people=150, towns=2)
+SMALL = DatasetSize(days=10, people=150, towns=2)
 
 
 @cache
 def examples(seed: int = 0) -> tuple[Example, ...]:
-    return tuple(practised(SMALL, seed))
+    return tuple(synthetic_examples(SMALL, seed))
 
 
 @cache
-def trained() -> Trained:
+def trained() -> TrainingResult:
     return train(examples())
 
 
@@ -30,7 +30,7 @@ def model() -> TrainedTrees:
 @cache
 def full() -> TrainedTrees:
     """The model that `fraud train` makes by default, for tests of how good it is. It takes some seconds."""
-    found = train(practised(Size(), 0))
+    found = train(synthetic_examples(DatasetSize(), 0))
     return TrainedTrees(found.text, found.scale, b"f" * 32, found.spread)
 
 

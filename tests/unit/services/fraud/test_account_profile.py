@@ -3,7 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tallystick.services.fraud.account_profile import meet, met_since, new_since
+from tallystick.services.fraud.account_profile import (
+    counterparties_since,
+    new_counterparties_since,
+    record_counterparty,
+)
 
 
 @given(
@@ -14,6 +18,10 @@ def test_those_met_and_those_met_anew_are_counted_as_one_by_one(meetings, since_
     known, now_ms = {}, 0
     for later_ms, account in meetings:
         now_ms += later_ms
-        meet(known, account, now_ms)
-    assert met_since(known, since_ms) == sum(last > since_ms for _, last in known.values())
-    assert new_since(known, since_ms, 0) == sum(first > since_ms for first, _ in known.values())
+        record_counterparty(known, account, now_ms)
+    assert counterparties_since(known, since_ms) == sum(
+        last > since_ms for _, last in known.values()
+    )
+    assert new_counterparties_since(known, since_ms, 0) == sum(
+        first > since_ms for first, _ in known.values()
+    )

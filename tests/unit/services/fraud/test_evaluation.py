@@ -9,8 +9,8 @@ from tallystick.services.fraud.evaluation import (
     alerts_among,
     by_amount,
     by_rules,
-    figures_of,
-    judged,
+    evaluate_ranking,
+    ranking_metrics,
 )
 from tallystick.services.fraud.evaluation_views import (
     BANKS,
@@ -20,19 +20,19 @@ from tallystick.services.fraud.evaluation_views import (
     supervisor,
 )
 from tallystick.services.fraud.model_builder import TREES_DAYS_MIN, trees_of
-from tallystick.services.fraud.model_card import table_of
+from tallystick.services.fraud.model_card import format_results
 from tallystick.services.fraud.scenario_evaluation import (
     AMOUNT,
     GROUPS,
     MODEL,
     RULES,
-    Caught,
-    Line,
-    tried,
+    EvaluationResult,
+    PatternDetections,
+    evaluate_rankings,
 )
-from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, practice_days
-from tallystick.services.fraud.synthetic.fraud_patterns import SHOWN
-from tallystick.services.fraud.synthetic.isolated_cases import Stage, merged
+from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, generate_payments
+from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
+from tallystick.services.fraud.synthetic.isolated_cases import EvaluationTown, merged
 from tallystick.services.fraud.synthetic.population import DAY_MS
 from tallystick.services.fraud.training_examples import examples_of
 from tests.unit.services.fraud.made import examples
@@ -41,16 +41,18 @@ PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in grou
 
 
 @pytest.fixture(scope="module")
-def stage() -> Stage:
-    return Stage("a test", 8, 40)
+def stage() -> EvaluationTown:
+    return EvaluationTown("a test", 8, 40)
 
 
 def test_training_is_shown_no_pattern_of_the_other_groups() -> None:
     assert len(PATTERNS) == sum(map(len, GROUPS.values()))
-    assert {each.pattern for each in examples()} == {"", *SHOWN}
+    assert {each.pattern for each in examples()} == {"", *TRAINING_PATTERNS}
 
 
-def test_a_judged_town_has_no_fraud_of_its_own_and_no_account_of_training(stage: Stage) -> None:
+def test_a_judged_town_has_no_fraud_of_its_own_and_no_account_of_training(
+    stage: EvaluationTown,
+) -> None:
     assert not any(each.is_fraud for each in stage.life)
     assert not {each.payment.payer for each in stage.life} & {each.payer for each in examples()}
     assert stage.judged_from_ms == BEGIN_MS + 8 * DAY_MS < stage.life[-1].payment.time_ms
@@ -58,7 +60,7 @@ def test_a_judged_town_has_no_fraud_of_its_own_and_no_account_of_training(stage:
 
 @pytest.mark.parametrize("name", PATTERNS)
 def test_a_case_played_alone_has_the_features_that_it_has_in_the_whole_town(
-    stage: Stage, name: str
+    stage: EvaluationTown, name: str
 ) -> None:
     case = stage.case(name, PATTERNS[name], 0)
     assert case == stage.case(name, PATTERNS[name], 0) != stage.case(name, PATTERNS[name], 1)
@@ -72,7 +74,7 @@ def test_a_case_played_alone_has_the_features_that_it_has_in_the_whole_town(
 
 
 def test_the_supervisor_sees_all_and_a_bank_ranks_what_its_customers_pay_by_what_it_sees() -> None:
-    days = practice_days(1, 4, 60)
+    days = generate_payments(1, 4, 60)
     everything = [each.features for each in examples_of(days)]
     assert [each.features for each in examples_seen(days, supervisor, lambda _: True)] == everything
     ranked = list(examples_seen(days, own_bank, lambda _: True))
@@ -103,7 +105,7 @@ def test_precision_is_of_the_alerts_and_recall_of_the_fraud() -> None:
         )
         for at in range(600)
     ]
-    found = judged(some, by_amount)
+    found = evaluate_ranking(some, by_amount)
     assert (found.alerts, found.found, found.precision, found.recall) == (3, 2, 67, 50)
 
 
@@ -113,7 +115,7 @@ def test_every_ranking_and_view_is_tried_on_the_same_payments_and_cases() -> Non
         AMOUNT: by_amount,
         "least": lambda rows: [-each for each in by_amount(rows)],
     }
-    lines = tried(["a test"], 8, 40, lambda _: rankings)
+    lines = evaluate_rankings(["a test"], 8, 40, lambda _: rankings)
     assert [(each.view, each.patterns, each.ranked_by) for each in lines] == list(
         product(VIEWS, GROUPS, rankings)
     )
@@ -127,38 +129,38 @@ def test_every_ranking_and_view_is_tried_on_the_same_payments_and_cases() -> Non
             noticed = sum(each.noticed for each in line.caught)
             assert bool(line.figures.found) <= noticed <= line.figures.found
     below = {each.ranked_by: each.caught[2] for each in lines[:3]}
-    assert below[AMOUNT] == Caught("parts below the limit", 2, 2)
+    assert below[AMOUNT] == PatternDetections("parts below the limit", 2, 2)
     assert below["least"].noticed == 0
 
 
 def test_the_smallest_town_that_half_space_trees_are_judged_in_has_taught_them_what_is_odd() -> (
     None
 ):
-    stage = Stage("a test", 20, TREES_DAYS_MIN // 20)
+    stage = EvaluationTown("a test", 20, TREES_DAYS_MIN // 20)
     name = "parts below the limit"
-    ledger = stage.around(stage.case(name, SHOWN[name], 0))
+    ledger = stage.around(stage.case(name, TRAINING_PATTERNS[name], 0))
     seen = list(examples_seen(ledger, supervisor, lambda _: True))
     scores = trees_of(stage)([each.features for each in seen])
     assert max(score for score, each in zip(scores, seen, strict=True) if each.is_fraud) >= 5_000
     assert sorted(scores)[len(scores) // 2] < 2_500
 
 
-def lines_of(*results: tuple[int, int]) -> list[Line]:
+def lines_of(*results: tuple[int, int]) -> list[EvaluationResult]:
     """(payments found, cases noticed) of the model, the rules and the amount."""
     return [
-        Line(
+        EvaluationResult(
             "supervisor",
             "held back",
             by,
-            figures_of(8_000, 80, 40, found),
-            (Caught("sleeper", 9, noticed),),
+            ranking_metrics(8_000, 80, 40, found),
+            (PatternDetections("sleeper", 9, noticed),),
         )
         for by, (found, noticed) in zip((MODEL, RULES, AMOUNT), results, strict=True)
     ]
 
 
 def test_where_the_rules_or_the_amount_win_it_is_said_in_words() -> None:
-    text = table_of(lines_of((10, 4), (20, 4), (8, 7)))
+    text = format_results(lines_of((10, 4), (20, 4), (8, 7)))
     assert (
         "| supervisor | held back | 1.00 % | 100 / 50 % | 25 / 13 % | 50 / 25 % | 20 / 10 % |"
         in text
@@ -168,4 +170,4 @@ def test_where_the_rules_or_the_amount_win_it_is_said_in_words() -> None:
         "- Supervisor, patterns held back: 20 fraudulent payments detected by rules alone, 10 by the model.",
         "- Supervisor, sleeper: of 9 cases, 4 detected by the model, 7 by the amount.",
     ]
-    assert "No other ranking detects more" in table_of(lines_of((10, 4), (10, 4), (8, 3)))
+    assert "No other ranking detects more" in format_results(lines_of((10, 4), (10, 4), (8, 3)))

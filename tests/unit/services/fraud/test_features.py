@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.services.fraud import features
 from tallystick.services.fraud.account_profile import DAY_MS, HOUR_MS, KNOWN_MAX, LAST_MAX
-from tallystick.services.fraud.features import FORGOTTEN_MS, UNKNOWN, Features, Memory
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.features import HISTORY_EXPIRY_MS, UNKNOWN, Features, PaymentHistory
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
 START_MS = 1_800_000_000_000 // DAY_MS * DAY_MS
 LIMIT = 1_000_00
@@ -24,15 +24,20 @@ class Ledger:
     """Puts payments in order, and shows each before it is taken in."""
 
     def __init__(self) -> None:
-        self.memory = Memory()
+        self.memory = PaymentHistory()
         self.now_ms = START_MS
 
     def pay(
-        self, payer: object, payee: object, minor: int, went: Went = Went.SETTLED, later_ms: int = 0
+        self,
+        payer: object,
+        payee: object,
+        minor: int,
+        went: PaymentResult = PaymentResult.SETTLED,
+        later_ms: int = 0,
     ) -> Features:
         self.now_ms += later_ms
         place = self.memory.position + 1
-        payment = Seen(
+        payment = ObservedPayment(
             place, self.now_ms, account(payer), account(payee), "USD", minor, went, LIMIT
         )
         found = self.memory.features(payment)
@@ -101,23 +106,23 @@ def test_refused_payments_make_no_payee_known_and_remember_no_account_that_someb
 ):
     ledger = Ledger()
     for number in range(50):
-        ledger.pay("alice", f"made up {number}", 1_00, Went.REFUSED)
+        ledger.pay("alice", f"made up {number}", 1_00, PaymentResult.REFUSED)
     assert len(ledger.memory) == 1
-    ledger.pay("alice", "bob", 1_00, Went.REFUSED)
+    ledger.pay("alice", "bob", 1_00, PaymentResult.REFUSED)
     found = ledger.pay("alice", "bob", 1_00)
     assert (found.refused_day, found.payee_known_days) == (51, UNKNOWN)
 
 
 def test_a_payment_that_waited_counts_once_as_sent_and_its_money_when_it_moves() -> None:
     ledger = Ledger()
-    ledger.pay("alice", "bob", 700_00, Went.WAITS)
+    ledger.pay("alice", "bob", 700_00, PaymentResult.WAITS)
     assert ledger.pay("bob", "carol", 1_00).minutes_since_got == UNKNOWN
-    ledger.pay("alice", "bob", 700_00, Went.LET_GO, later_ms=HOUR_MS)
+    ledger.pay("alice", "bob", 700_00, PaymentResult.LET_GO, later_ms=HOUR_MS)
     assert ledger.pay("bob", "carol", 1_00).minutes_since_got == 0
     assert ledger.pay("alice", "bob", 1_00).sent_day == 1
 
 
-def anything(seed: int, count: int = 400) -> list[Seen]:
+def anything(seed: int, count: int = 400) -> list[ObservedPayment]:
     """Payments of a few accounts, with silences of up to four months."""
     draw, now_ms, payments = Random(seed), START_MS, []
     for place in range(count):
@@ -126,19 +131,22 @@ def anything(seed: int, count: int = 400) -> list[Seen]:
         )
         payer, payee = (account(draw.randrange(12)) for _ in range(2))
         minor = draw.choice((LIMIT, 2**63 - 1, draw.randint(1, 500_00)))
-        went, asset = draw.choice((Went.SETTLED, *Went)), draw.choice(("EUR", "USD"))
-        payments.append(Seen(place, now_ms, payer, payee, asset, minor, went, LIMIT))
+        went, asset = (
+            draw.choice((PaymentResult.SETTLED, *PaymentResult)),
+            draw.choice(("EUR", "USD")),
+        )
+        payments.append(ObservedPayment(place, now_ms, payer, payee, asset, minor, went, LIMIT))
     return payments
 
 
 def streamed(
-    payments: list[Seen], cuts: frozenset[int] = frozenset()
+    payments: list[ObservedPayment], cuts: frozenset[int] = frozenset()
 ) -> tuple[list[Features], bytes]:
     """All features, and the memory at the end. At each cut the process ends, and another one goes on."""
-    memory, found = Memory(), []
+    memory, found = PaymentHistory(), []
     for number, payment in enumerate(payments):
         if number in cuts:
-            memory = Memory.restored(memory.dump())
+            memory = PaymentHistory.restored(memory.dump())
         found.append(memory.features(payment))
         memory.take(payment)
     return found, memory.dump()
@@ -153,7 +161,7 @@ def test_features_are_the_same_wherever_the_stream_is_cut(seed: int) -> None:
 
 def test_looking_changes_nothing() -> None:
     payments = anything(3)
-    curious, memory = Memory(), Memory()
+    curious, memory = PaymentHistory(), PaymentHistory()
     for payment, other in zip(payments, reversed(payments), strict=True):
         curious.features(replace(other, time_ms=payment.time_ms))
         curious.take(payment)
@@ -164,8 +172,8 @@ def test_looking_changes_nothing() -> None:
 def test_an_account_that_was_silent_for_three_months_is_new_again() -> None:
     ledger = Ledger()
     ledger.pay("alice", "bob", 1_00)
-    assert ledger.pay("alice", "carol", 1_00, later_ms=FORGOTTEN_MS).silent_days == 93
-    assert ledger.pay("alice", "carol", 1_00, later_ms=FORGOTTEN_MS + 1).silent_days == UNKNOWN
+    assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS).silent_days == 93
+    assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS + 1).silent_days == UNKNOWN
     assert len(ledger.memory) == 2  # bob is gone
 
 
@@ -180,7 +188,7 @@ def test_one_busy_account_has_a_bound() -> None:
 
 
 def test_too_many_accounts_push_out_the_most_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "PASTS_MAX", 3)
+    monkeypatch.setattr(features, "HISTORIES_MAX", 3)
     ledger = Ledger()
     for payer in ("alice", "bob", "carol"):
         ledger.pay(payer, "shop", 1_00)
@@ -194,7 +202,7 @@ def test_a_clock_that_runs_backwards_or_a_payment_that_comes_twice_stops_at_once
     with pytest.raises(InvariantError):
         ledger.pay("alice", "bob", 1_00, later_ms=-1)
     ledger.memory.position -= 1
-    again = Seen(0, START_MS, account(1), account(2), "USD", 1, Went.SETTLED)
+    again = ObservedPayment(0, START_MS, account(1), account(2), "USD", 1, PaymentResult.SETTLED)
     ledger.memory.take(again)
     with pytest.raises(InvariantError):
         ledger.memory.take(again)
@@ -203,11 +211,11 @@ def test_a_clock_that_runs_backwards_or_a_payment_that_comes_twice_stops_at_once
 @pytest.mark.parametrize("dumped", [b"", b"\x93\x01\x02\x03", b"PK\x03\x04"])
 def test_what_is_no_memory_is_named_as_such(dumped: bytes) -> None:
     with pytest.raises(OperationalError, match="cannot decode the saved payment history"):
-        Memory.restored(dumped)
+        PaymentHistory.restored(dumped)
 
 
 def test_a_memory_of_other_features_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    dumped = Memory().dump()
+    dumped = PaymentHistory().dump()
     monkeypatch.setattr(features, "VERSION", features.VERSION + 1)
     with pytest.raises(OperationalError, match="has feature version"):
-        Memory.restored(dumped)
+        PaymentHistory.restored(dumped)

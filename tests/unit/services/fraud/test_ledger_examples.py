@@ -8,7 +8,12 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.transactions import Ruling
 from tallystick.services.books.store.fraud_tables import SUPERVISOR, VERDICTS
 from tallystick.services.fraud import ledger_examples
-from tallystick.services.fraud.ledger_examples import JUDGED, examples_in, said, together
+from tallystick.services.fraud.ledger_examples import (
+    JUDGED,
+    examples_in,
+    interleave_examples,
+    read_alert_labels,
+)
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.training import train
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR
@@ -45,7 +50,7 @@ async def test_a_word_counts_before_a_decision_and_the_supervisors_before_the_ba
     await bank.catch_up()
     at = position(disputed)
     await say(bank, (position(corrected), ALDER, False), (at, SUPERVISOR, True), (at, ALDER, False))
-    found = await bank.books.ask(said)
+    found = await bank.books.ask(read_alert_labels)
     assert found.is_fraud == {
         position(denied): True, position(let_go): False, position(corrected): False, at: True,
     }  # fmt: skip
@@ -57,9 +62,9 @@ async def test_a_word_counts_before_a_decision_and_the_supervisors_before_the_ba
 
 
 async def test_no_bank_has_more_say_than_all_others_together(bank, monkeypatch):
-    monkeypatch.setattr(ledger_examples, "SAY_MIN", 2)
+    monkeypatch.setattr(ledger_examples, "BANK_QUOTA_MIN", 2)
     await say(bank, *((at, ALDER, False) for at in range(50)), *((at, BIRCH, True) for at in range(50, 53)))  # fmt: skip
-    found = await bank.books.ask(said)
+    found = await bank.books.ask(read_alert_labels)
     assert sorted(found.is_fraud) == [47, 48, 49, 50, 51, 52]
     assert found.unknown >= set(range(47))
 
@@ -68,13 +73,13 @@ def test_training_learns_what_people_have_called_fraud():
     """An ordinary kind of payment, which the model finds harmless, was found to be fraud a hundred times."""
     kind = replace(examples()[-1].features, comes_back=1, refused_day=7)
     judged = [replace(examples()[0], features=kind, pattern=JUDGED, is_judged=True)] * 100
-    again = train(together(examples(), judged))
+    again = train(interleave_examples(examples(), judged))
     assert model().score(kind) < HIGH <= TrainedTrees(again.text, again.scale, b"").score(kind)
 
 
 def test_the_ledgers_payments_are_spread_over_the_practice_days_in_their_own_order():
     ledger = [replace(examples()[0], time_ms=at, payer=bytes([at])) for at in range(100)]
-    both = together(examples(), ledger)
+    both = interleave_examples(examples(), ledger)
     places = [at for at, each in enumerate(both) if len(each.payer) == 1]
     assert [both[at].payer for at in places] == [each.payer for each in ledger]
     assert 24 <= sum(at > len(both) * 3 // 4 for at in places) <= 26

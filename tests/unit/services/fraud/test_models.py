@@ -5,15 +5,15 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.evaluation import by_amount, by_rules, judged
+from tallystick.services.fraud.evaluation import by_amount, by_rules, evaluate_ranking
 from tallystick.services.fraud.features import NAMES
 from tallystick.services.fraud.models import model_store, training
 from tallystick.services.fraud.models.half_space_trees import SCALE_FIRST, WINDOW, OnlineTrees
 from tallystick.services.fraud.models.model_store import load_model, save_model
 from tallystick.services.fraud.models.score_scale import scale_of
-from tallystick.services.fraud.payment_record import Seen, Went
-from tallystick.services.fraud.scorer import Watch
-from tallystick.services.fraud.synthetic.dataset import practice_days
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.training_examples import examples_of
 from tests.unit.services.fraud.made import examples, full, model, trained
 
@@ -55,28 +55,32 @@ def test_a_file_without_end_is_not_read(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 def test_in_a_town_that_it_has_never_seen_a_model_finds_more_than_rules_or_the_amount() -> None:
-    seen = list(examples_of(practice_days(50, 25, 250, cases_a_day=0.4)))
-    found, rules, amount = (judged(seen, rank) for rank in (full().scores, by_rules, by_amount))
+    seen = list(examples_of(generate_payments(50, 25, 250, cases_a_day=0.4)))
+    found, rules, amount = (
+        evaluate_ranking(seen, rank) for rank in (full().scores, by_rules, by_amount)
+    )
     assert found.precision > 1.2 * max(rules.precision, amount.precision)
     assert found.payments == len(seen)
 
 
 @pytest.mark.parametrize(("days", "payee"), [(14, b"shop"), (14, b"stranger"), (0, b"stranger")])
 def test_the_limit_five_times_within_15_seconds_is_named_whoever_gets_it(days, payee) -> None:
-    watch, limit = Watch(full()), 5_000_00
+    watch, limit = PaymentScorer(full()), 5_000_00
     for day in range(days):
         watch.take(
-            Seen(day, day * 86_400_000, b"alice", b"shop", "USD", 20_00, Went.SETTLED, limit)
+            ObservedPayment(
+                day, day * 86_400_000, b"alice", b"shop", "USD", 20_00, PaymentResult.SETTLED, limit
+            )
         )
     five = [
-        Seen(
+        ObservedPayment(
             99 + at,
             days * 86_400_000 + at * 3_000,
             b"alice",
             payee,
             "USD",
             limit,
-            Went.SETTLED,
+            PaymentResult.SETTLED,
             limit,
         )
         for at in range(5)

@@ -6,8 +6,8 @@ import pytest
 
 from tallystick.network.proofs.governance_records import replaced
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.fraud.features import Memory
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL, payments_after
 from tests.books.ledgers import CAP_MINOR, Holder, Town
 from tests.books.waiting import WaitingTown, waiting_town
@@ -40,8 +40,8 @@ def town() -> Town:
     return lived().town
 
 
-def read(ask: Ask, payments_max: int = 100) -> list[Seen]:
-    found: list[Seen] = []
+def read(ask: Ask, payments_max: int = 100) -> list[ObservedPayment]:
+    found: list[ObservedPayment] = []
     until = BEFORE_ALL
     while True:
         some = ask(payments_after, until, payments_max)
@@ -55,7 +55,12 @@ def test_the_books_tell_every_payment_once_and_how_it_went(ask: Ask) -> None:
     alice, bob = lived().alice.account, lived().bob.account
     found = read(ask)
     went = [each.went for each in found if each.payer == alice]
-    assert went == [*[Went.WAITS] * 5, Went.LET_GO, Went.REFUSED, Went.SETTLED]
+    assert went == [
+        *[PaymentResult.WAITS] * 5,
+        PaymentResult.LET_GO,
+        PaymentResult.REFUSED,
+        PaymentResult.SETTLED,
+    ]
     assert [each.amount_minor for each in found if each.payer == bob] == [7_00, 1_00]
     assert [each.position for each in found] == sorted({each.position for each in found})
 
@@ -77,7 +82,7 @@ def test_each_payment_comes_with_the_limit_that_held_for_it(ask: Ask) -> None:
 def test_replayed_is_streamed_wherever_a_reading_ends(ask: Ask, payments_max: int) -> None:
     memories = []
     for size in (payments_max, 1_000):
-        memory = Memory()
+        memory = PaymentHistory()
         for payment in read(ask, size):
             memory.take(payment)
         memories.append(memory.dump())

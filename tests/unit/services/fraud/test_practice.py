@@ -5,13 +5,13 @@ from itertools import pairwise
 
 import pytest
 
-from tallystick.services.fraud.payment_record import Labelled, Went
-from tallystick.services.fraud.synthetic.dataset import practice_days
-from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, SHOWN
+from tallystick.services.fraud.payment_record import LabelledPayment, PaymentResult
+from tallystick.services.fraud.synthetic.dataset import generate_payments
+from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, TRAINING_PATTERNS
 
 
-def some(seed: int = 1, **wanted: object) -> list[Labelled]:
-    return practice_days(seed, days=6, people=150, **wanted)
+def some(seed: int = 1, **wanted: object) -> list[LabelledPayment]:
+    return generate_payments(seed, days=6, people=150, **wanted)
 
 
 def test_the_same_seed_makes_the_same_days_and_another_one_makes_others() -> None:
@@ -31,12 +31,12 @@ def test_payments_stand_in_ledger_order_and_blocks_share_their_time(seed: int) -
 
 
 def test_what_is_above_the_limit_is_refused() -> None:
-    over = [each for each in practice_days(5, 20, 400) if each.payment.amount_minor > each.payment.limit_minor]  # fmt: skip
+    over = [each for each in generate_payments(5, 20, 400) if each.payment.amount_minor > each.payment.limit_minor]  # fmt: skip
     assert over
-    assert {each.payment.went for each in over} == {Went.REFUSED}
+    assert {each.payment.went for each in over} == {PaymentResult.REFUSED}
 
 
-@pytest.mark.parametrize("patterns", [SHOWN, HELD_BACK])
+@pytest.mark.parametrize("patterns", [TRAINING_PATTERNS, HELD_BACK])
 def test_every_pattern_of_a_table_happens_and_none_of_the_other(
     patterns: dict[str, object],
 ) -> None:
@@ -46,7 +46,7 @@ def test_every_pattern_of_a_table_happens_and_none_of_the_other(
 
 def test_no_amount_gives_a_label_away() -> None:
     """However a threshold is set, the payments above it are mostly honest, or it finds few of the others."""
-    days = practice_days(3, 20, 400)
+    days = generate_payments(3, 20, 400)
     labels = Counter(each.is_fraud for each in days)
     by_amount = sorted(days, key=lambda each: -each.payment.amount_minor)
     found = 0

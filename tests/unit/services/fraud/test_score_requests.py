@@ -19,12 +19,12 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.services.books.database import open_database
 from tallystick.services.fraud import score_requests
-from tallystick.services.fraud.attestations import LASTS_MS
-from tallystick.services.fraud.features import Memory
-from tallystick.services.fraud.http import Door
-from tallystick.services.fraud.payment_record import Seen, Went
+from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS
+from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.http import FraudHttpServer
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import payments_after
-from tallystick.services.fraud.prescored_payments import Ahead
+from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tests.books.ledgers import ALDER, CAP_MINOR
 from tests.unit.services.fraud.bank import HIGH, bank_in, position
 from tests.unit.services.fraud.made import strict
@@ -56,7 +56,7 @@ async def test_a_node_asks_over_http_and_what_has_no_score_waits_as_the_rule_say
         wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000), speaker=lambda: bank.speaker.account
     )
     await bank.start()
-    async with TestServer(Door(bank.stream.progress, bank.answers, "").app()) as server:
+    async with TestServer(FraudHttpServer(bank.stream.progress, bank.answers, "").app()) as server:
         node = ScoredSubmitter(
             Node(), str(server.make_url("/")), rules,
             lambda: bank.town.now_ms, CollectorRegistry(),
@@ -86,8 +86,8 @@ async def test_a_statement_about_another_payment_does_not_help(bank):
 
 
 async def test_a_score_of_the_morning_does_not_help_at_night(bank):
-    (soon,) = await bank.pay(21_00, later_ms=LASTS_MS - 5_000)
-    (late,) = await bank.pay(22_00, later_ms=LASTS_MS)
+    (soon,) = await bank.pay(21_00, later_ms=SCORE_VALIDITY_MS - 5_000)
+    (late,) = await bank.pay(22_00, later_ms=SCORE_VALIDITY_MS)
     assert (soon.status, late.status) == (Status.SETTLED, Status.HELD)
 
 
@@ -109,10 +109,12 @@ async def test_payments_with_false_signatures_get_no_score_and_make_no_true_one_
 
 
 def test_payments_that_are_never_ordered_do_not_fill_the_memory():
-    ahead = Ahead(Memory(), LASTS_MS)
+    ahead = InFlightPayments(PaymentHistory(), SCORE_VALIDITY_MS)
     for at in range(100):
         payee = b"payer" if at == 50 else bytes([at])
-        found = ahead.features(Seen(0, 1, b"payer", payee, "USD", 5, Went.WAITS, digest_end=at))
+        found = ahead.features(
+            ObservedPayment(0, 1, b"payer", payee, "USD", 5, PaymentResult.WAITS, digest_end=at)
+        )
     assert (found.sent_day, found.new_payees_day) == (99, 99)
     assert [len(each.part) for each in ahead._payers.values()] == [1]
 
@@ -154,7 +156,7 @@ async def test_a_clock_that_is_behind_changes_no_score(bank, monkeypatch, off_ms
     monkeypatch.setattr("time.time_ns", lambda: (bank.town.now_ms + 365 * 86_400_000) * 10**6)
     raw = bank.town.may_wait(bank.alice, bank.bob, 21_00)
     (said,) = await bank.answers.scores([raw], bank.town.now_ms + off_ms)
-    assert decode(said).valid_until_ms == bank.town.now_ms + LASTS_MS
+    assert decode(said).valid_until_ms == bank.town.now_ms + SCORE_VALIDITY_MS
     assert [each.status for each in bank.town.seal(said, raw)] == [Status.SETTLED] * 2
 
 
@@ -177,6 +179,6 @@ async def test_a_node_whose_clock_is_far_ahead_spoils_nothing_for_the_next_payme
     ],
 )
 async def test_what_is_no_question_is_refused(bank, body):
-    door = Door(bank.stream.progress, bank.answers, "")
+    door = FraudHttpServer(bank.stream.progress, bank.answers, "")
     async with TestClient(TestServer(door.app())) as client:
         assert (await client.post(PATH, data=body)).status == 400

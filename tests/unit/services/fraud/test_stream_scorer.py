@@ -14,13 +14,13 @@ from tallystick.services.books.queries.fraud_alerts import told_health
 from tallystick.services.books.store.fraud_tables import NOTICES, STRETCHES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.services.fraud.model_approval import FILE, Approvals, decide
+from tallystick.services.fraud.model_approval import FILE, DecisionLogReader, decide
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import TREES, save_model
-from tallystick.services.fraud.profile_snapshot import save, saved
+from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.replay import replay
 from tallystick.services.fraud.score_recorder import HOURLY_MAX, recorded_until, stretches
-from tallystick.services.fraud.scorer import Watch
+from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import CAP_MINOR, CENTRAL
 from tests.unit.services.fraud.bank import HIGH, bank_in, position
@@ -59,7 +59,7 @@ async def test_one_payer_does_not_fill_the_list(bank):
 
 async def test_a_replay_finds_the_same_through_crashes_and_changes_of_the_model(bank, monkeypatch):
     monkeypatch.setattr(stream_scorer, "PAYMENTS_MAX", 3)
-    monkeypatch.setattr(score_recorder, "STRETCH_MAX", 5)
+    monkeypatch.setattr(score_recorder, "SCORED_RANGE_MAX", 5)
     await bank.catch_up()
     lost = burst(bank)[-1]
     await bank.catch_up(records=False)
@@ -85,7 +85,7 @@ async def test_a_replay_leaves_out_a_payment_in_an_asset_that_was_founded_only_l
 
 async def test_a_replay_names_where_it_differs(bank, monkeypatch):
     monkeypatch.setattr(stream_scorer, "PAYMENTS_MAX", 5)
-    monkeypatch.setattr(score_recorder, "STRETCH_MAX", 5)
+    monkeypatch.setattr(score_recorder, "SCORED_RANGE_MAX", 5)
     await bank.catch_up()
     second = (await bank.books.database.read(stretches))[1]
     changed = update(STRETCHES).where(STRETCHES.c.after == second.after).values(digest=b"other")
@@ -95,7 +95,7 @@ async def test_a_replay_names_where_it_differs(bank, monkeypatch):
 
 async def test_after_a_restart_the_past_is_not_scored_by_the_new_model(bank):
     burst(bank)
-    await bank.start(Watch())
+    await bank.start(PaymentScorer())
     await bank.catch_up()
     await bank.start()
     await bank.catch_up()
@@ -114,7 +114,7 @@ async def test_nothing_is_lost_while_the_database_takes_nothing(bank, monkeypatc
         await write(*arguments)
         raise asyncio.CancelledError
 
-    monkeypatch.setattr(stream_scorer, "AGAIN_S", 0)
+    monkeypatch.setattr(stream_scorer, "RETRY_DELAY_S", 0)
     monkeypatch.setattr(database, "write", failing)
     with pytest.raises(asyncio.CancelledError):
         await bank.stream.follow()
@@ -125,14 +125,16 @@ async def test_a_saved_watch_goes_on_and_one_that_does_not_fit_is_made_anew(bank
     await bank.catch_up()
     file, network = tmp_path / "fraud.state", genesis_hash(bank.town.genesis)
     until = await bank.books.database.read(recorded_until)
-    save(file, network, bank.stream.watch)
-    assert saved(file, network, until).dump() == bank.stream.watch.dump()
-    empty = Watch().dump()
-    assert saved(file, network, until - 1).dump() == empty  # the books were restored from a copy
-    assert saved(file, bytes(32), until).dump() == empty
-    assert saved(tmp_path, network, until).dump() == empty
+    save_state(file, network, bank.stream.watch)
+    assert load_state(file, network, until).dump() == bank.stream.watch.dump()
+    empty = PaymentScorer().dump()
+    assert (
+        load_state(file, network, until - 1).dump() == empty
+    )  # the books were restored from a copy
+    assert load_state(file, bytes(32), until).dump() == empty
+    assert load_state(tmp_path, network, until).dump() == empty
     file.write_bytes(file.read_bytes()[:-1])
-    assert saved(file, network, until).dump() == empty
+    assert load_state(file, network, until).dump() == empty
 
 
 class Office:
@@ -154,7 +156,7 @@ class Office:
 
 async def test_only_an_approved_model_counts_and_only_as_it_was_approved(bank, tmp_path):
     office, watch = Office(tmp_path), bank.stream.watch
-    approvals = Approvals(office.config.models, office.config.keys)
+    approvals = DecisionLogReader(office.config.models, office.config.keys)
 
     def counts():
         service.use_approved(office.config, approvals, bank.stream)
@@ -186,7 +188,7 @@ async def test_only_an_approved_model_counts_and_only_as_it_was_approved(bank, t
 
 async def test_a_model_that_was_taken_back_counts_no_more_even_if_the_one_before_is_lost(bank, tmp_path):  # fmt: skip
     office = Office(tmp_path)
-    approvals = Approvals(office.config.models, office.config.keys)
+    approvals = DecisionLogReader(office.config.models, office.config.keys)
     first, second = office.made("the first"), office.made("the second")
     for each in (first, second):
         office.decides("approved", each, "ben")
@@ -209,13 +211,13 @@ async def test_what_the_database_has_lost_under_a_running_service_is_scored_agai
             connection.execute(delete(table))
 
     monkeypatch.setattr(service, "tune_collector", lambda _: None)
-    monkeypatch.setattr(service, "saved", lambda *_: Watch(strict()))
+    monkeypatch.setattr(service, "load_state", lambda *_: PaymentScorer(strict()))
     monkeypatch.setattr(service, "use_approved", lambda *_: None)
     monkeypatch.setattr(stream_scorer, "TOLD_S", 0)
     last = burst(bank)[-1]
     await bank.books_learn()
     config = Office(tmp_path).config
-    living = asyncio.create_task(service.live(config, bank.books, None, lambda _: None))
+    living = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
     await noticed()
     await bank.books.database.write(lose)
     await noticed()
@@ -228,7 +230,7 @@ async def test_what_the_database_has_lost_under_a_running_service_is_scored_agai
 async def test_a_service_that_is_told_to_stop_records_and_saves_what_it_knows(bank, tmp_path, monkeypatch):  # fmt: skip
     monkeypatch.setattr(service, "tune_collector", lambda _: None)
     config = Office(tmp_path).config
-    living = asyncio.create_task(service.live(config, bank.books, None, lambda _: None))
+    living = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
     while await bank.books.database.read(told_health) is None:
         assert not living.done()
         await asyncio.sleep(0.01)
@@ -236,4 +238,8 @@ async def test_a_service_that_is_told_to_stop_records_and_saves_what_it_knows(ba
     with pytest.raises(asyncio.CancelledError):
         await living
     until = await bank.books.database.read(recorded_until)
-    assert saved(config.state, genesis_hash(bank.town.genesis), until).memory.position == until > 0
+    assert (
+        load_state(config.state, genesis_hash(bank.town.genesis), until).memory.position
+        == until
+        > 0
+    )

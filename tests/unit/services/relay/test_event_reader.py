@@ -11,11 +11,11 @@ from tallystick.services.books.queries import Wanted as Question
 from tallystick.services.books.queries import entries
 from tallystick.services.books.visibility import RULED, Viewer
 from tallystick.services.relay.cloud_events import Event
-from tallystick.services.relay.event_reader import Wanted, events_after
+from tallystick.services.relay.event_reader import EventFilter, events_after
 from tests.books.ledgers import ALDER, BIRCH, Town, random_town
 from tests.unit.services.books.queries.conftest import Ask
 
-EVERYTHING = Wanted(participant=None, for_bank=True)
+EVERYTHING = EventFilter(participant=None, for_bank=True)
 SUPERVISOR = Viewer("supervisor", everything=True)
 HIDDEN = {reason.code for reason in RULED}
 
@@ -25,7 +25,7 @@ def town() -> Town:
     return random_town(11, blocks=12, payments=30, customers=8)
 
 
-def published(ask: Ask, wanted: Wanted, payments_max: int = 50) -> list[Event]:
+def published(ask: Ask, wanted: EventFilter, payments_max: int = 50) -> list[Event]:
     found: list[Event] = []
     place = Place(0, 0)
     while True:
@@ -73,7 +73,7 @@ def test_every_event_has_an_id_of_its_own(ask: Ask) -> None:
 
 def test_one_banks_topic_has_the_events_of_its_own_accounts(ask: Ask) -> None:
     everything = published(ask, EVERYTHING)
-    apart = [published(ask, Wanted(bank, for_bank=True), 7) for bank in (ALDER, BIRCH)]
+    apart = [published(ask, EventFilter(bank, for_bank=True), 7) for bank in (ALDER, BIRCH)]
     for bank, events in zip((ALDER, BIRCH), apart, strict=True):
         own = told(ask, Viewer("bank", participant=bank))
         assert [each.entry.place for each in events] == [line["place"] for line in own]
@@ -83,7 +83,7 @@ def test_one_banks_topic_has_the_events_of_its_own_accounts(ask: Ask) -> None:
 def test_a_topic_for_customers_tells_nobody_that_a_rule_stopped_a_payment(ask: Ask) -> None:
     reasons = {each.entry.reason for each in published(ask, EVERYTHING)}
     assert reasons & HIDDEN
-    for event in published(ask, Wanted(participant=None, for_bank=False)):
+    for event in published(ask, EventFilter(participant=None, for_bank=False)):
         assert event.entry.reason not in HIDDEN
         assert event.entry.findings == ()
 

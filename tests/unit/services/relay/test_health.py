@@ -5,13 +5,15 @@ import aiohttp
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.health import Door
-from tallystick.services.relay.publisher import Progress
+from tallystick.services.relay.health import RelayHttpServer
+from tallystick.services.relay.publisher import RelayStatus
 from tallystick.testing import free_base_port
 
 
 async def test_a_relay_that_waits_is_not_ready_says_why_and_shows_its_lag_grow() -> None:
-    progress = Progress(waits="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000)
+    progress = RelayStatus(
+        waits="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
+    )
     heights = iter((9, 12, 12))
 
     async def newest() -> AsOf:
@@ -20,7 +22,7 @@ async def test_a_relay_that_waits_is_not_ready_says_why_and_shows_its_lag_grow()
             raise OperationalError("the database cannot be reached")
         return AsOf(height, 1_000 * height)
 
-    door = Door(progress, f"127.0.0.1:{free_base_port(1)}", newest)
+    door = RelayHttpServer(progress, f"127.0.0.1:{free_base_port(1)}", newest)
     await door.start()
     try:
         async with aiohttp.ClientSession(door.address) as client:

@@ -12,13 +12,13 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.checkpoint import Owner, Position, Standing
+from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Entry, Event, Message
-from tallystick.services.relay.errors import Away, Misplaced, Replaced
-from tallystick.services.relay.event_reader import Read
+from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced
+from tallystick.services.relay.event_reader import EventBatch
 from tallystick.services.relay.publisher import Relay
 
-OWNER = Owner("entries", "ab" * 32, None, "customers", "first")
+OWNER = RelayIdentity("entries", "ab" * 32, None, "customers", "first")
 BLOCKS = 40
 
 
@@ -47,16 +47,16 @@ class ShelfTopic:
     fate: Callable[[], None] = lambda: None
     session: int = 0
 
-    async def open(self) -> Standing:
+    async def open(self) -> TopicState:
         self.fate()
         self.shelf.session += 1
         self.session = self.shelf.session
-        return Standing(self.shelf.position, not self.shelf.messages)
+        return TopicState(self.shelf.position, not self.shelf.messages)
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None:
         self.fate()
         if self.session != self.shelf.session:
-            raise Replaced("another relay publishes now")
+            raise RelayReplaced("another relay publishes now")
         self.shelf.messages += messages
         self.shelf.position = position
         self.fate()
@@ -89,7 +89,7 @@ class Ledger:
     away: int = 0
     """Reads that fail before one succeeds."""
 
-    async def after(self, place: Place, payments_max: int) -> Read:
+    async def after(self, place: Place, payments_max: int) -> EventBatch:
         if self.away:
             self.away -= 1
             raise OperationalError("the database cannot be reached")
@@ -98,9 +98,9 @@ class Ledger:
             each for each in ledger() if place < _place(each) <= Place(self.height, INDEX_MAX)
         ]
         if len(behind) <= 2 * payments_max:
-            return Read(behind, Place(self.height, INDEX_MAX), self.height, newest)
+            return EventBatch(behind, Place(self.height, INDEX_MAX), self.height, newest)
         some = behind[: 2 * payments_max]
-        return Read(some, _place(some[-1]), _place(some[-1]).height, newest)
+        return EventBatch(some, _place(some[-1]), _place(some[-1]).height, newest)
 
 
 def _place(event: Event) -> Place:
@@ -123,7 +123,7 @@ async def test_whatever_fails_and_whoever_dies_each_event_is_committed_once(seed
     def fate() -> None:
         match draw.randrange(12):
             case 0:
-                raise Away("Kafka does not answer")
+                raise KafkaUnavailable("Kafka does not answer")
             case 1:
                 raise Killed
 
@@ -146,7 +146,7 @@ async def test_a_second_relay_ends_the_first() -> None:
         await asyncio.sleep(0)
     await relay(shelf, owner=replace(OWNER, relay="second")).run(once=True)
     first.source.height = BLOCKS  # type: ignore[attr-defined]
-    with pytest.raises(Replaced):
+    with pytest.raises(RelayReplaced):
         await running
     assert shelf.ids == IDS
 
@@ -198,7 +198,7 @@ async def test_it_ends_in_order_when_it_is_asked_to() -> None:
 async def test_a_topic_of_others_is_left_alone(changed: dict[str, Any], said: str) -> None:
     shelf = Shelf()
     await relay(shelf).run(once=True)
-    with pytest.raises(Misplaced, match=said):
+    with pytest.raises(RelayMisconfigured, match=said):
         await relay(shelf, owner=replace(OWNER, **changed)).run(once=True)
     assert shelf.ids == IDS
 
@@ -207,10 +207,10 @@ async def test_events_or_a_position_that_were_removed_are_no_silent_beginning() 
     shelf = Shelf()
     await relay(shelf).run(once=True)
     events, shelf.messages = shelf.messages, []
-    with pytest.raises(Misplaced, match=r"must have been deleted\. To republish"):
+    with pytest.raises(RelayMisconfigured, match=r"must have been deleted\. To republish"):
         await relay(shelf).run(once=True)
     shelf.messages, shelf.position = events, None
-    with pytest.raises(Misplaced, match="has no position for them"):
+    with pytest.raises(RelayMisconfigured, match="has no position for them"):
         await relay(shelf).run(once=True)
     await relay(shelf, begin=BLOCKS).run(once=True)
     assert set(shelf.ids) == set(IDS)

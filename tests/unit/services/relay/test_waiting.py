@@ -4,7 +4,7 @@ from tallystick.services.books.api.events import events_after as streamed
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.relay.event_reader import Wanted, events_after
+from tallystick.services.relay.event_reader import EventFilter, events_after
 from tests.books.ledgers import ALDER, BIRCH, filled_books
 from tests.books.waiting import waiting_town
 
@@ -33,7 +33,7 @@ async def test_each_side_hears_the_same_steps_wherever_it_listens(database: Data
 
     for holder, bank, expected in ((stage.alice, ALDER, STEPS), (stage.bob, BIRCH, PAID)):
         for for_bank in (True, False):
-            read = await books.ask(events_after, Wanted(bank, for_bank), Place(0, 0), 100)
+            read = await books.ask(events_after, EventFilter(bank, for_bank), Place(0, 0), 100)
             entries = [each.entry for each in read.events]
             assert steps([(each.id, each.status, each.reason) for each in entries]) == expected
             own = frozenset() if for_bank else frozenset({holder.account})

@@ -9,15 +9,15 @@ from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import (
+    BANK_NOT_LOOKED_UP,
     BANK_WAITING_MAX,
     GONE_REMEMBERED,
     OWN_WAITING_MAX,
     PEER_WAITING_MAX,
     ROOM_MIN,
-    STRANGER,
-    UNFILED,
+    UNKNOWN_BANK,
     Mempool,
-    WaitingTransaction,
+    PendingTransaction,
 )
 from tests.unit.node.core.lab import Lab
 
@@ -34,8 +34,8 @@ def body(raw: bytes = b"", **changes: object) -> CheckedBody:
     return verdict
 
 
-def waiting(bank: int = 0, entry: NodeId = ME, **changes: object) -> WaitingTransaction:
-    return WaitingTransaction(body(b"", **changes), bank, entry, b"")
+def waiting(bank: int = 0, entry: NodeId = ME, **changes: object) -> PendingTransaction:
+    return PendingTransaction(body(b"", **changes), bank, entry, b"")
 
 
 def filled(*banks: int) -> Mempool:
@@ -49,7 +49,7 @@ def banks_of(pool: Mempool, taken: list[CheckedBody]) -> list[int]:
     return [present(pool, each).bank for each in taken]
 
 
-def present(pool: Mempool, each: CheckedBody) -> WaitingTransaction:
+def present(pool: Mempool, each: CheckedBody) -> PendingTransaction:
     found = pool.get(each.body_id)
     if found is None:
         raise KeyError(each.body_id)
@@ -86,7 +86,7 @@ def test_every_bank_gets_its_share_of_every_block(banks: list[int], size: int) -
     """No bank gets less than an equal share while it has more waiting, up to one for the remainder."""
     pool = Mempool(ME)
     for number, bank in enumerate(banks):
-        pool.add(WaitingTransaction(PREPARED[number], bank, ME, b""))
+        pool.add(PendingTransaction(PREPARED[number], bank, ME, b""))
     taken = banks_of(pool, pool.take(size, 10_000))
     assert len(taken) == min(size, len(banks))
     share = size // len(set(banks))
@@ -108,8 +108,8 @@ def test_one_digest_in_two_bodies_stands_once_in_a_block() -> None:
     draft = LAB.transfer()
     pool = Mempool(ME)
     own, stolen = body(LAB.sign(draft, 0)), body(LAB.sign(draft, 99))
-    pool.add(WaitingTransaction(own, 0, ME, b""))
-    pool.add(WaitingTransaction(stolen, STRANGER, PEER, b""))
+    pool.add(PendingTransaction(own, 0, ME, b""))
+    pool.add(PendingTransaction(stolen, UNKNOWN_BANK, PEER, b""))
     assert len(pool.take(10, 10_000)) == 1
     taken = {own.key: own.digest}
     assert pool.rivals(taken) == {own.digest: [own.body_id, stolen.body_id]}
@@ -279,7 +279,7 @@ def test_whose_a_payment_is_is_asked_when_a_block_is_made_and_once() -> None:
         return 5
 
     pool = Mempool(ME, bank_of)
-    mine, other = waiting(UNFILED), waiting(UNFILED, PEER)
+    mine, other = waiting(BANK_NOT_LOOKED_UP), waiting(BANK_NOT_LOOKED_UP, PEER)
     for each in (mine, other):
         pool.add(each)
     assert asked == [mine.body], "its bank's room is counted"
@@ -302,9 +302,9 @@ def test_many_at_once_are_as_many_one_by_one() -> None:
 def test_what_may_not_be_ordered_yet_is_sent_on_last_and_counts_from_when_it_may() -> None:
     pool = Mempool(ME)
     early, due = body(LAB.pay(payer=0)), [body(LAB.pay(payer=0)) for _ in range(3)]
-    pool.add(WaitingTransaction(early, 0, ME, b""), ripe_ms=0)
+    pool.add(PendingTransaction(early, 0, ME, b""), ripe_ms=0)
     for each in due:
-        pool.add(WaitingTransaction(each, 0, ME, b""))
+        pool.add(PendingTransaction(each, 0, ME, b""))
     assert pool.oldest(9, 2) == ([each.raw for each in due[:2]], 3)
     assert pool.oldest(3, 9) == ([*(each.raw for each in due[:2]), early.raw], 3)
     assert pool.oldest(9, 4) == ([*(each.raw for each in due), early.raw], 9)

@@ -4,7 +4,7 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys, Transaction
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.mempool.pool import STRANGER, Mempool, WaitingTransaction
+from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tests.sim.crypto import spend_public
 from tests.unit.node.core.lab import Lab
 from tests.unit.node.core.mempool.test_pool import ME, waiting
@@ -12,11 +12,11 @@ from tests.unit.node.core.mempool.test_pool import ME, waiting
 OLD, NEW, BANK = 1, 41, 1
 
 
-def waits(lab: Lab, draft: Transaction, key: int, bank: int) -> WaitingTransaction:
+def waits(lab: Lab, draft: Transaction, key: int, bank: int) -> PendingTransaction:
     """Member 3 has it, and filed it under `bank`; it does not lead, and nobody else knows of it."""
     body = lab.bodies.check(lab.sign(draft, key))
     assert isinstance(body, CheckedBody)
-    found = WaitingTransaction(body, bank, NodeId(2), b"")
+    found = PendingTransaction(body, bank, NodeId(2), b"")
     assert lab.core(3).pool.add(found)
     return found
 
@@ -24,7 +24,7 @@ def waits(lab: Lab, draft: Transaction, key: int, bank: int) -> WaitingTransacti
 def test_replaced_keys_change_whose_the_waiting_payments_are() -> None:
     lab = Lab()
     old = waits(lab, lab.transfer(BANK), OLD, BANK)
-    new = waits(lab, lab.transfer(BANK), NEW, STRANGER)
+    new = waits(lab, lab.transfer(BANK), NEW, UNKNOWN_BANK)
     other = waits(lab, lab.transfer(2), 2, 2)
     common = lab.transfer(BANK)
     rotation = ReplaceKeys(
@@ -32,14 +32,14 @@ def test_replaced_keys_change_whose_the_waiting_payments_are() -> None:
         common.payload_root, common.account, (spend_public(NEW),), 1,
     )  # fmt: skip
     assert lab.answer(0, lab.sign(rotation, OLD)).state == "final"
-    assert (old.bank, new.bank, other.bank) == (STRANGER, BANK, 2)
-    assert lab.core(3).pool.heads().keys() == {STRANGER, BANK, 2}
+    assert (old.bank, new.bank, other.bank) == (UNKNOWN_BANK, BANK, 2)
+    assert lab.core(3).pool.heads().keys() == {UNKNOWN_BANK, BANK, 2}
 
 
 def test_an_accounts_first_payment_is_its_banks_once_the_account_is_open() -> None:
     lab = Lab()
     account = account_id(lab.purse.chain, ParticipantId(BANK), 1)
-    early = waits(lab, lab.transfer(BANK, account=account), NEW, STRANGER)
+    early = waits(lab, lab.transfer(BANK, account=account), NEW, UNKNOWN_BANK)
     common = lab.transfer(BANK)
     opening = OpenAccount(
         common.chain, common.lane, common.account, common.id, common.valid_until_ms,

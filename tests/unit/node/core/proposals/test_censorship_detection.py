@@ -12,7 +12,7 @@ from msgspec.structs import replace as changed
 from tallystick.contracts.state_machine import work_of
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import CheckedBody, Wait
-from tallystick.node.core.mempool.pool import Mempool, WaitingTransaction
+from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
 from tallystick.node.core.proposals.censorship_detection import UNFAIR_BLOCKS_MAX, Fairness
 from tests.unit.node.core.lab import STEADY, Lab
 
@@ -96,7 +96,7 @@ def test_what_the_leader_cannot_have_heard_yet_is_not_held_against_it() -> None:
     pool = Mempool(NodeId(0))
     fair = Fairness(pool, 10, 1_000)
     (body,) = bodies(1)
-    pool.add(WaitingTransaction(body, 1, NodeId(0), b""))
+    pool.add(PendingTransaction(body, 1, NodeId(0), b""))
     fair.sent_on(1)
     assert fair.served_by(()) is None
     fair.sent_on(0)  # so much older came first that there was no room for it
@@ -113,7 +113,7 @@ def overdue(
     pool = Mempool(NodeId(0))
     fair = Fairness(pool, transactions_max, work_max)
     for number, body in enumerate(bodies(banks * each)):
-        pool.add(WaitingTransaction(body, number % banks, NodeId(0), b""))
+        pool.add(PendingTransaction(body, number % banks, NodeId(0), b""))
     for _ in range(2):
         fair.sent_on(pool.arrived)
     return pool, fair
@@ -198,7 +198,7 @@ def test_an_honest_block_holds_the_oldest_something_of_every_bank_and_each_banks
     pool = Mempool(NodeId(0))
     waiting = list(zip(banks, _MANY, strict=False))
     for bank, body in waiting:
-        pool.add(WaitingTransaction(body, bank, NodeId(0), b""))
+        pool.add(PendingTransaction(body, bank, NodeId(0), b""))
     taken = pool.take(room, work_max)
     ids = {body.body_id for body in taken}
     assert waiting[0][1].body_id in ids

@@ -9,7 +9,7 @@ import pytest
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.proposals.validation import ASK_AFTER_MS, ASK_AGAIN_MS, Judging
+from tallystick.node.core.proposals.validation import ASK_AFTER_MS, ASK_AGAIN_MS, ProposalValidator
 from tests.unit.node.core.lab import Lab
 
 LINK = Link(b"\x07" * 32)
@@ -19,7 +19,7 @@ IDS = [BodyId(bytes([each]) * 32) for each in range(5)]
 
 @dataclass
 class Bench:
-    judging: Judging
+    judging: ProposalValidator
     peers: list[NodeId]
     looks: list[BodyId] = field(default_factory=list)
     """Every question to the pool, which holds nothing."""
@@ -33,7 +33,7 @@ def bench() -> Iterator[Bench]:
     lab = Lab()
     lab.answer(0, lab.issue())
     core = lab.core(1)
-    made = Bench(Judging(core.ledger, core.pool), list(core.ledger.members.ids))
+    made = Bench(ProposalValidator(core.ledger, core.pool), list(core.ledger.members.ids))
 
     def bodies(_: Mempool, body_ids: Iterable[BodyId]) -> list[CheckedBody]:
         made.looks.extend(body_ids)

@@ -13,8 +13,8 @@ from tallystick.network.wire.vote_signing import proposal_message
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, block_of
-from tallystick.node.core.mempool.pool import STRANGER, WaitingTransaction
-from tallystick.node.core.messages import AskBodies, Forward, GiveBodies
+from tallystick.node.core.mempool.pool import UNKNOWN_BANK, PendingTransaction
+from tallystick.node.core.messages import BodiesRequest, BodiesResponse, Forward
 from tallystick.node.core.proposals.validation import ASK_AFTER_MS, ASK_AGAIN_MS
 from tests.unit.node.core.lab import STEADY, Lab
 
@@ -203,8 +203,8 @@ def test_a_block_that_orders_something_again_is_refused(stage: Stage) -> None:
     assert fresh.prepared == []
 
 
-def waiting(body: CheckedBody) -> WaitingTransaction:
-    return WaitingTransaction(body, STRANGER, NodeId(0), b"")
+def waiting(body: CheckedBody) -> PendingTransaction:
+    return PendingTransaction(body, UNKNOWN_BANK, NodeId(0), b"")
 
 
 # -- block time --------------------------------------------------------------------------------------------------------
@@ -276,19 +276,19 @@ def test_a_missing_body_is_asked_for_after_a_moment_of_one_member_after_the_othe
     stage.propose(stage.block(raw))
     assert stage.prepared == []
     stage.lab.pass_time(ASK_AFTER_MS - 1)
-    asked = [said for said in stage.lab.said_bodies(1) if isinstance(said, AskBodies)]
+    asked = [said for said in stage.lab.said_bodies(1) if isinstance(said, BodiesRequest)]
     assert asked == [], "it is usually on its way already"
     stage.lab.pass_time(1 + 2 * ASK_AGAIN_MS)
     targets = [to for who, to, frame in stage.lab.sent if who == 1 and frame[0] == 2 and frame[1:3] == b"\x92\x03"]  # fmt: skip
     assert len(set(targets)) >= 2
-    stage.lab.say_bodies(2, 1, GiveBodies((raw,)))
+    stage.lab.say_bodies(2, 1, BodiesResponse((raw,)))
     assert len(stage.prepared) == 1
 
 
 def test_an_answer_that_nobody_asked_for_is_not_taken(stage: Stage) -> None:
     asked, other = stage.lab.pay(), stage.lab.pay()
     stage.propose(stage.block(asked))
-    stage.lab.say_bodies(2, 1, GiveBodies((other, asked)))
+    stage.lab.say_bodies(2, 1, BodiesResponse((other, asked)))
     pool = stage.lab.core(1).pool
     assert stage.lab.bodies.check(other).body_id not in pool
     assert len(stage.prepared) == 1
@@ -299,7 +299,7 @@ def test_a_body_that_is_wanted_comes_in_however_full_its_sender_is(stage: Stage)
     pool = stage.lab.core(1).pool
     pool._by_entry[NodeId(2)] = 10**6
     stage.propose(stage.block(raw))
-    stage.lab.say_bodies(2, 1, GiveBodies((raw,)))
+    stage.lab.say_bodies(2, 1, BodiesResponse((raw,)))
     assert len(stage.prepared) == 1
 
 

@@ -14,7 +14,7 @@ from tallystick.node.core.sync import block_ranges
 from tallystick.node.core.sync.block_ranges import run_from
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
-from tallystick.node.maintenance.prune.unarchive import put_back
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, Lab
 from tests.unit.node.maintenance.stage import grown, stored
@@ -62,5 +62,5 @@ def test_blocks_that_were_pruned_are_refused_until_their_archive_is_put_back(
     assert refused.value.reason is RejectReason.BELOW_SNAPSHOT
     assert refused.value.facts == {"whole_from": first}
     assert run_at(Ledger(lab.genesis, store), first).blocks[0].header.height == first
-    put_back(store, lab.genesis, archive, check_vote=lab.keys.verify)
+    restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
     assert run_at(Ledger(lab.genesis, store), 1) == run_at(lab.core(0).ledger, 1)

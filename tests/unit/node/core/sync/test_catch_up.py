@@ -13,10 +13,10 @@ from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.events import BodiesChecked, PeerFrame, PeerUp, Tick
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.messages import CATCH_UP_MESSAGE, AskBlocks, Blocks, FinalBlock
+from tallystick.node.core.messages import CATCH_UP_MESSAGE, Blocks, BlocksRequest, FinalBlock
 from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.sync.block_server import serve
-from tallystick.node.core.sync.catch_up import PATIENCE_MS, SETTLE_MS, CatchUp
+from tallystick.node.core.sync.catch_up import CATCH_UP_TIMEOUT_MS, SETTLE_MS, CatchUp
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
 
@@ -48,7 +48,7 @@ def asked(lab: Lab) -> int:
         for who, to, frame in lab.sent
         if who == 3
         and frame[0] == Channel.CATCH_UP
-        and isinstance(CATCH_UP_MESSAGE.decode(frame[1:]), AskBlocks)
+        and isinstance(CATCH_UP_MESSAGE.decode(frame[1:]), BlocksRequest)
     ]
     return int(questions[-1] or 0)
 
@@ -222,7 +222,7 @@ def test_whoever_is_behind_asks_for_the_next_height_and_after_a_bad_answer_the_n
     lab: Lab,
 ) -> None:
     first = asked(lab)
-    assert [said.height for said in lab.said_catch_up(3) if isinstance(said, AskBlocks)] == [2]
+    assert [said.height for said in lab.said_catch_up(3) if isinstance(said, BlocksRequest)] == [2]
     lab.say_catch_up(first, 3, claims_without_blocks(lab))
     second = asked(lab)
     assert second != first
@@ -238,7 +238,7 @@ def test_a_silent_member_is_passed_over_after_a_while(lab: Lab) -> None:
     certificate = lab.core(0).ledger.blocks.certificate
     assert certificate is not None
     lab.say(0, 3, Decided(certificate))
-    lab.pass_time(SETTLE_MS + 2 * PATIENCE_MS + 10)
+    lab.pass_time(SETTLE_MS + 2 * CATCH_UP_TIMEOUT_MS + 10)
     targets = [to for _, to, _ in catch_up_frames(lab)]
     assert len(set(targets)) >= 3
 
@@ -247,8 +247,8 @@ def test_a_claim_is_never_a_target(lab: Lab) -> None:
     """CVE-2025-24371: a peer that lowers or raises its claimed height makes nobody wait."""
     lab.say_catch_up(1, 3, claims_without_blocks(lab))
     assert not lab.core(3).catch_up.behind
-    lab.pass_time(5 * PATIENCE_MS)
-    assert [said for said in lab.said_catch_up(3) if isinstance(said, AskBlocks)] == []
+    lab.pass_time(5 * CATCH_UP_TIMEOUT_MS)
+    assert [said for said in lab.said_catch_up(3) if isinstance(said, BlocksRequest)] == []
 
 
 def test_an_old_answer_is_of_no_use_and_an_overlapping_one_is(lab: Lab) -> None:
@@ -268,7 +268,7 @@ def test_blocks_that_become_final_by_votes_while_they_are_checked_are_applied_on
     lab.cut.clear()
     lab.answer(0, lab.pay())
     lab.checks_go_on(3)
-    lab.pass_time(PATIENCE_MS + SETTLE_MS)
+    lab.pass_time(CATCH_UP_TIMEOUT_MS + SETTLE_MS)
     assert lab.heights() == [2 + BLOCKS] * 4
     assert lab.box(3).halted is None
 
@@ -327,7 +327,7 @@ def test_an_old_question_without_an_answer_does_not_wake_us_before_the_new_targe
     behind.toward(certificate, 1_000)
     assert behind.ask(1_000 + SETTLE_MS, [NodeId(0)]) is not None
     behind.target = None  # what was missing came by votes; the peer never answered
-    now_ms = 1_000 + SETTLE_MS + 2 * PATIENCE_MS
+    now_ms = 1_000 + SETTLE_MS + 2 * CATCH_UP_TIMEOUT_MS
     behind.toward(certificate, now_ms)
     assert behind.ask(now_ms, [NodeId(0)]) is None
     assert behind.deadline_ms == now_ms + SETTLE_MS

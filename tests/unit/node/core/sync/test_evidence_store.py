@@ -5,16 +5,16 @@ from msgspec.structs import replace
 from tallystick.consensus.pbft.messages import Vote
 from tallystick.network.proofs.equivocation import EVIDENCE, Evidence, verify_evidence
 from tallystick.network.proofs.equivocation_file import (
-    convict,
     evidence_from_bytes,
     evidence_to_bytes,
+    verify_evidence_file,
 )
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.sync.evidence_store import PER_MEMBER_MAX, EvidenceKept
+from tallystick.node.core.sync.evidence_store import PER_MEMBER_MAX, EvidenceStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.crypto import Signer
 from tests.unit.node.core.lab import Lab
@@ -63,9 +63,9 @@ def test_a_spare_that_lies_in_its_epoch_is_told_with_the_change_that_made_it_a_m
     assert [[step.header.height for step in file.epochs] for file in told] == [[], [closing]]
     for file in told:
         read = evidence_from_bytes(evidence_to_bytes(file))
-        assert convict(read, lab.genesis).ok
+        assert verify_evidence_file(read, lab.genesis).ok
         others = replace(read.evidence, signer=NodeId(2))
-        assert not convict(replace(read, evidence=others), lab.genesis).ok
+        assert not verify_evidence_file(replace(read, evidence=others), lab.genesis).ok
     lab.crash(2)
     lab.start(2)
     lab.settle()
@@ -88,7 +88,7 @@ _ANY = _any()
 
 
 def test_one_member_fills_its_own_bound_and_nobody_elses() -> None:
-    kept, step = EvidenceKept(MemoryStore()), Step()
+    kept, step = EvidenceStore(MemoryStore()), Step()
     for height in range(2 * PER_MEMBER_MAX):
         kept.keep(record(3, height), step)
     assert len(step.pairs) == PER_MEMBER_MAX
@@ -99,10 +99,10 @@ def test_one_member_fills_its_own_bound_and_nobody_elses() -> None:
 
 def test_the_bound_is_the_same_after_a_restart() -> None:
     store, step = MemoryStore(), Step()
-    first = EvidenceKept(store)
+    first = EvidenceStore(store)
     for height in range(PER_MEMBER_MAX):
         first.keep(record(3, height), step)
     store.stage(step.pairs)
-    again, late = EvidenceKept(store), Step()
+    again, late = EvidenceStore(store), Step()
     again.keep(record(3, 99), late)
     assert late.pairs == {}

@@ -11,10 +11,10 @@ from tallystick.network.wire.ids import Height
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlocks,
-    AskOutlines,
     Blocks,
+    BlocksRequest,
     FinalBlock,
+    OutlinesRequest,
 )
 from tallystick.node.core.sync import block_server, catch_up
 from tallystick.node.core.sync.block_outlines import BLOCK_BYTES, PART_BYTES, outlines_from
@@ -67,7 +67,7 @@ def test_a_long_run_behind_others_is_served_by_itself(monkeypatch: pytest.Monkey
     forgetful(lab, early, late)
     assert lab.core(3).ledger.height == ledger.height
     for height in range(1, LONG + 2):
-        lab.say_catch_up(1, 3, AskBlocks(height))
+        lab.say_catch_up(1, 3, BlocksRequest(height))
         assert lab.box(3).halted is None
     given = [said for said in lab.said_catch_up(3) if isinstance(said, Blocks)]
     assert given[0].blocks[-1].header.height == LONG
@@ -102,7 +102,7 @@ def test_an_answers_frame_is_counted_whole_whatever_the_blocks_hold() -> None:
             certificate=replace(record.certificate, height=Height(blocks)),
         )
         ledger = SimpleNamespace(first=1, height=blocks, block=lambda at, many=many: many)
-        found, _ = outlines_from(ledger, AskOutlines(1, 2**62), catch_up.RUN_BYTES_MAX)  # type: ignore[arg-type]
+        found, _ = outlines_from(ledger, OutlinesRequest(1, 2**62), catch_up.RUN_BYTES_MAX)  # type: ignore[arg-type]
         frames.pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(found))
         given.append(len(found.blocks))  # type: ignore[union-attr]
     assert given == [blocks, 0, 0]
@@ -113,8 +113,8 @@ def test_an_answer_above_the_bound_is_not_given_and_halts_nobody(
 ) -> None:
     lab = long_chain()
     monkeypatch.setattr(block_server, "payload_bytes_max", lambda channel: 2_000)
-    lab.say_catch_up(1, 0, AskBlocks(1))
+    lab.say_catch_up(1, 0, BlocksRequest(1))
     assert lab.box(0).notes("answer-too-large")
     assert lab.box(0).halted is None
-    lab.say_catch_up(1, 0, AskBlocks(lab.core(0).ledger.height + 1))
+    lab.say_catch_up(1, 0, BlocksRequest(lab.core(0).ledger.height + 1))
     assert isinstance(lab.said_catch_up(0)[-1], Blocks)

@@ -17,12 +17,12 @@ from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.effects import CheckBodies, Hearsay
+from tallystick.node.core.effects import CheckBodies, SendNow
 from tallystick.node.core.events import BodiesChecked, PeerFrame, PeerUp, Tick
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ledger.ledger import _encode
-from tallystick.node.core.messages import CATCH_UP_MESSAGE, AskBlocks
+from tallystick.node.core.messages import CATCH_UP_MESSAGE, BlocksRequest
 from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.block_server import serve
@@ -37,7 +37,12 @@ from tallystick.node.maintenance.backup.manifest import (
 )
 from tallystick.node.maintenance.backup.restore import fill, prove, read_file, restore, rows_of
 from tallystick.node.maintenance.backup.writer import BackupWriter
-from tallystick.node.maintenance.backup_segments import BACKED_UP, SEGMENT, Unframing, framed
+from tallystick.node.maintenance.backup_segments import (
+    BACKED_UP,
+    SEGMENT,
+    BackupStreamDecoder,
+    framed,
+)
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.key_encryption_key import KeyEncryption
 from tallystick.node.storage.leveldb import LevelStore
@@ -350,7 +355,7 @@ def pieces(lab: Lab) -> bytes:
 
 
 def heard(data: bytes, size: int = 97) -> Iterator[tuple[bytes, bytes]]:
-    unframing = Unframing()
+    unframing = BackupStreamDecoder()
     for at in range(0, len(data), size):
         yield from unframing.feed(data[at : at + size])
     unframing.finish()
@@ -427,7 +432,7 @@ def test_a_restored_observer_runs_on(lab: Lab, backup: Path, tmp_path: Path) -> 
     for _ in range(4):
         now_ms += 2_000
         for said in observer.handle(Tick(), now_ms).immediate:
-            assert isinstance(said, Hearsay)
+            assert isinstance(said, SendNow)
             frame = answer_to(later, said.frame)
             for check in observer.handle(PeerFrame(NodeId(1), frame), now_ms).immediate:
                 assert isinstance(check, CheckBodies)
@@ -439,7 +444,7 @@ def test_a_restored_observer_runs_on(lab: Lab, backup: Path, tmp_path: Path) -> 
 
 def answer_to(lab: Lab, frame: bytes) -> bytes:
     question = CATCH_UP_MESSAGE.decode(frame[1:])
-    assert isinstance(question, AskBlocks)
+    assert isinstance(question, BlocksRequest)
     return pack(
         Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(serve(lab.core(1).ledger, question.height))
     )

@@ -12,8 +12,8 @@ from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
     CatchUpMessage,
 )
-from tallystick.node.core.proposals.validation import Judging
-from tallystick.node.core.sync.block_server import Served
+from tallystick.node.core.proposals.validation import ProposalValidator
+from tallystick.node.core.sync.block_server import CatchUpServer
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
 from tallystick.node.maintenance.peer_client import answers
 from tallystick.node.storage.memory_store import MemoryStore
@@ -39,11 +39,11 @@ def honest(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage |
 
 
 class Members:
-    """`fetching.Sources`: members' ledgers behind their own serving code, a clock that moves when somebody waits."""
+    """`fetching.SnapshotSources`: members' ledgers behind their own serving code, a clock that moves when somebody waits."""
 
     def __init__(self, lab: Lab, nodes: tuple[int, ...] = (0, 1, 2), **spoil: Spoil) -> None:
         self.lab = lab
-        self.served = {NodeId(node): Served() for node in nodes}
+        self.served = {NodeId(node): CatchUpServer() for node in nodes}
         self.spoil = {NodeId(int(name[1:])): lie for name, lie in spoil.items()}
         self.now_ms = lab.now_ms
         self.asked: list[tuple[NodeId, CatchUpMessage]] = []
@@ -58,7 +58,7 @@ class Members:
         if peer not in self.served:
             return None
         ledger, step = self.lab.core(peer).ledger, Step()
-        judging = Judging(ledger, Mempool(peer))
+        judging = ProposalValidator(ledger, Mempool(peer))
         self.served[peer].answer(question, NodeId(1000), ledger, judging, self.now_ms, step)
         (said,) = step.now
         answer = CATCH_UP_MESSAGE.decode(said.frame[1:])  # type: ignore[union-attr]

@@ -11,9 +11,9 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ledger.ledger import _encode
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
-from tallystick.node.maintenance.verify.ledger_diff import StoredSide, compare
+from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
 from tests.unit.node.core.test_epoch_change import SPARE, Epochs, settled
@@ -76,7 +76,7 @@ def test_a_damaged_one_is_made_again_from_whole_blocks_of_peers(
 ) -> None:
     key = max(table(rows, schema.BLOCK))
     folder = on_disk(tmp_path, {**rows, key: with_byte(rows[key], 40)})
-    node = Node(folder, lab.genesis, member=False)
+    node = RepairTarget(folder, lab.genesis, member=False)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*--from-snapshot"):
         asyncio.run(repair(node, None, check_vote=lab.keys.verify))
     done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
@@ -87,10 +87,10 @@ def test_a_damaged_one_is_made_again_from_whole_blocks_of_peers(
 
 
 def test_compared_with_an_executed_one_it_is_the_same(lab: Lab, rows: dict[bytes, bytes]) -> None:
-    ours, theirs = StoredSide("joined", MemoryStore(rows)), StoredSide("whole", MemoryStore(stored(lab)))  # fmt: skip
+    ours, theirs = StoredLedger("joined", MemoryStore(rows)), StoredLedger("whole", MemoryStore(stored(lab)))  # fmt: skip
     assert compare(ours, theirs, lab.genesis).kind == "same"
     key = max(table(rows, schema.ACCOUNT))
-    other = StoredSide("joined", MemoryStore({**rows, key: with_byte(rows[key], 30)}))
+    other = StoredLedger("joined", MemoryStore({**rows, key: with_byte(rows[key], 30)}))
     assert compare(other, theirs, lab.genesis).kind == "rows"
 
 

@@ -13,18 +13,18 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskOutlines,
-    AskState,
     CatchUpMessage,
-    NotNow,
     Outlines,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
+    StateRequest,
 )
 from tallystick.node.core.sync.snapshot_server import STATE_TABLES
 from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.join.procedure import join
 from tallystick.node.maintenance.join.snapshot_download import PAUSE_MS_MIN, WAITED_MS_MAX
-from tallystick.node.maintenance.join.snapshot_import import Snapshot
+from tallystick.node.maintenance.join.snapshot_import import SnapshotBuilder
 from tallystick.node.maintenance.peer_client import answers
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
@@ -141,8 +141,8 @@ def test_with_liars_alone_nothing_is_put_in_place(lab: Lab, lie: str, tmp_path: 
 
 SILENCES: dict[str, Spoil] = {
     "it says nothing": lambda *_: None,
-    "it always has time in a moment": lambda *_: NotNow(0),
-    "it gives no state": lambda asked, answer: None if isinstance(asked, AskState) else answer,
+    "it always has time in a moment": lambda *_: RetryLater(0),
+    "it gives no state": lambda asked, answer: None if isinstance(asked, StateRequest) else answer,
 }
 
 
@@ -186,7 +186,7 @@ def is_refused(encoded: bytes, take: Callable[[CatchUpMessage], object]) -> bool
 def test_every_byte_of_a_run_of_outlines_counts(lab: Lab) -> None:
     ledger = lab.core(0).ledger
     members = Members(lab, (0,))
-    answer = asyncio.run(members.ask(NodeId(0), AskOutlines(1, 2**62)))
+    answer = asyncio.run(members.ask(NodeId(0), OutlinesRequest(1, 2**62)))
     assert isinstance(answer, Outlines)
     encoded = CATCH_UP_MESSAGE.encode(answer)
     claim = CATCH_UP_MESSAGE.encode(replace(answer, final_height=Height(0)))
@@ -194,14 +194,14 @@ def test_every_byte_of_a_run_of_outlines_counts(lab: Lab) -> None:
     for wrong in changed(encoded):
 
         def take(message: CatchUpMessage) -> None:
-            if not answers(AskOutlines(1, 2**62), message) or not isinstance(message, Outlines):
+            if not answers(OutlinesRequest(1, 2**62), message) or not isinstance(message, Outlines):
                 raise Refused(RejectReason.MALFORMED, "not an answer to that question")
             if CATCH_UP_MESSAGE.encode(replace(message, final_height=Height(0))) == claim:
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "only the sender's claim of its height, which nothing rests on",
                 )
-            made = Snapshot(lab.genesis, MemoryStore(), lab.keys.verify)
+            made = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
             if not made.take_outlines(message):
                 raise Refused(RejectReason.NOT_FOUND, "no blocks")
 
@@ -219,14 +219,14 @@ def test_every_byte_of_the_state_counts(lab: Lab) -> None:
     }
     members = Members(lab, (0,))
     height = lab.core(0).ledger.height
-    first = asyncio.run(members.ask(NodeId(0), AskState(0, 0)))
+    first = asyncio.run(members.ask(NodeId(0), StateRequest(0, 0)))
     members.now_ms += 1_000
-    chunk = asyncio.run(members.ask(NodeId(0), AskState(height, 1)))
+    chunk = asyncio.run(members.ask(NodeId(0), StateRequest(height, 1)))
     assert isinstance(first, StateChunk)
     assert isinstance(chunk, StateChunk)
     assert chunk.last
-    begun = Snapshot(lab.genesis, MemoryStore(), lab.keys.verify)
-    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), AskOutlines(1, 2**62)))
+    begun = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
     assert isinstance(answer, Outlines)
     begun.take_outlines(answer)
     assert first.certificate is not None
@@ -235,9 +235,9 @@ def test_every_byte_of_the_state_counts(lab: Lab) -> None:
     assert blocks.items() <= rows.items()
 
     def take(message: CatchUpMessage) -> None:
-        if not answers(AskState(height, 1), message) or not isinstance(message, StateChunk):
+        if not answers(StateRequest(height, 1), message) or not isinstance(message, StateChunk):
             raise Refused(RejectReason.MALFORMED, "not an answer to that question")
-        made = Snapshot(lab.genesis, MemoryStore(rows), lab.keys.verify)
+        made = SnapshotBuilder(lab.genesis, MemoryStore(rows), lab.keys.verify)
         if message.certificate is not None or not made.take_rows(message):
             raise Refused(RejectReason.MALFORMED, "another chunk would have to follow")
         made.finish()
@@ -249,12 +249,12 @@ def test_every_byte_of_the_state_counts(lab: Lab) -> None:
 
 
 def test_every_byte_of_the_certificate_counts(lab: Lab) -> None:
-    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), AskOutlines(1, 2**62)))
-    first = asyncio.run(Members(lab, (0,)).ask(NodeId(0), AskState(0, 0)))
+    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
+    first = asyncio.run(Members(lab, (0,)).ask(NodeId(0), StateRequest(0, 0)))
     assert isinstance(answer, Outlines)
 
     def take(message: CatchUpMessage) -> None:
-        if not answers(AskState(0, 0), message) or not isinstance(message, StateChunk):
+        if not answers(StateRequest(0, 0), message) or not isinstance(message, StateChunk):
             raise Refused(RejectReason.MALFORMED, "not an answer to that question")
         if (
             message.certificate is None
@@ -263,7 +263,7 @@ def test_every_byte_of_the_certificate_counts(lab: Lab) -> None:
             or message.height != message.certificate.height
         ):
             raise Refused(RejectReason.MALFORMED, "not a state's beginning")
-        made = Snapshot(lab.genesis, MemoryStore(), lab.keys.verify)
+        made = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
         made.take_outlines(answer)
         made.check(message.certificate)
         made.begin_state(message.certificate, 0)

@@ -13,10 +13,10 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of
 from tallystick.node.core.messages import (
-    AskOutlines,
     BelowSnapshot,
     CatchUpMessage,
-    GiveHorizon,
+    HorizonResponse,
+    OutlinesRequest,
 )
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.online_pruner import archiving
@@ -85,7 +85,7 @@ def test_a_false_horizon_is_named_and_another_members_is_taken(lab: Lab) -> None
     for lie in lies:
 
         def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-            return replace(answer, horizon=lie) if isinstance(answer, GiveHorizon) else answer  # noqa: B023
+            return replace(answer, horizon=lie) if isinstance(answer, HorizonResponse) else answer  # noqa: B023
 
         members = Members(lab, (0, 1, 2), _1=lying)
         store, attempt = joined(lab, members)
@@ -101,7 +101,7 @@ def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(l
     late = Horizon(last.header, last.result, ledger.blocks.history.peaks(ledger.height))
 
     def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        return replace(answer, horizon=late) if isinstance(answer, GiveHorizon) else answer
+        return replace(answer, horizon=late) if isinstance(answer, HorizonResponse) else answer
 
     store, _ = joined(lab, Members(lab, (0, 1, 2), _1=lying))
     assert first_of(store) == ledger.first < late.first
@@ -139,9 +139,9 @@ def too_late(lab: Lab) -> Spoil:
     steps = tuple(ledger.step_to(epoch + 1) for epoch in range(late.epoch))
 
     def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(answer, GiveHorizon):
-            return GiveHorizon(late, steps)
-        below = isinstance(question, AskOutlines) and question.height == 1
+        if isinstance(answer, HorizonResponse):
+            return HorizonResponse(late, steps)
+        below = isinstance(question, OutlinesRequest) and question.height == 1
         return BelowSnapshot(1, late.first) if below else answer
 
     return lying
@@ -183,7 +183,7 @@ def test_who_only_says_that_old_blocks_are_gone_keeps_nobody_from_genesis() -> N
     lab = grown(SHORT)
 
     def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        below = isinstance(question, AskOutlines) and question.height == 1
+        below = isinstance(question, OutlinesRequest) and question.height == 1
         return BelowSnapshot(1, 3) if below else answer
 
     for turn in range(3):
@@ -199,7 +199,7 @@ def test_who_is_overtaken_by_pruning_begins_anew(
     lab.pass_time(430_000)
 
     def pruning(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(question, AskOutlines) and question.height == 3:
+        if isinstance(question, OutlinesRequest) and question.height == 3:
             for node in range(4):
                 forget(lab, node, tmp_path)
         return answer

@@ -11,7 +11,7 @@ from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.effects import CheckBodies, Hearsay
+from tallystick.node.core.effects import CheckBodies, SendNow
 from tallystick.node.core.events import BodiesChecked, CheckedBody, Event, PeerFrame, PeerUp, Tick
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
@@ -20,28 +20,28 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
-    AskBlocks,
-    AskOutlines,
-    AskState,
     BelowSnapshot,
+    BlocksRequest,
     CatchUpMessage,
-    NotNow,
     Outlines,
+    OutlinesRequest,
+    RetryLater,
     StateChunk,
     StateGone,
+    StateRequest,
 )
 from tallystick.node.core.observer_replica import Follower
-from tallystick.node.core.proposals.validation import Judging
+from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.block_outlines import is_whole, outline_of
-from tallystick.node.core.sync.block_server import Served, serve
+from tallystick.node.core.sync.block_server import CatchUpServer, serve
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.core.sync.snapshot_server import EARLY_MAX, IDLE_MS, STATES_MAX, Snapshots
 from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.join.procedure import join
 from tallystick.node.maintenance.join.snapshot_download import FAILURES_MAX
-from tallystick.node.maintenance.join.snapshot_import import Snapshot
+from tallystick.node.maintenance.join.snapshot_import import SnapshotBuilder
 from tallystick.node.maintenance.peer_client import answers
-from tallystick.node.maintenance.repair.rebuild import Rebuilding
+from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
@@ -68,7 +68,7 @@ def test_a_joined_ledger_is_the_executed_one_without_its_transactions(lab: Lab) 
     store, attempt = joined(lab, members)
     equals_executed(lab, store)
     assert attempt.dropped == {}
-    assert len({peer for peer, asked in members.asked if isinstance(asked, AskOutlines)}) == 3
+    assert len({peer for peer, asked in members.asked if isinstance(asked, OutlinesRequest)}) == 3
     report = looked(lab, store.snapshot(), Depth.MERKLE)
     assert report.findings == ()
     assert report.whole_from == report.height + 1
@@ -102,7 +102,7 @@ def test_a_joined_node_goes_on_with_the_network_and_stays_equal() -> None:
         lab.answer(0, lab.pay())
         lab.answer(1, lab.pay(2, 1, 500_000))
     height = lab.core(0).ledger.height
-    following = Rebuilding(lab.genesis, None, store, Peer(lab).ask, lab.keys.verify)
+    following = LedgerRebuilder(lab.genesis, None, store, Peer(lab).ask, lab.keys.verify)
     ledger = asyncio.run(following.run(height))
     assert following.fetched == list(range(below + 1, height + 1))
     assert ledger.state.root == lab.core(0).ledger.state.root
@@ -130,11 +130,13 @@ def test_a_power_cut_after_any_write_leaves_what_the_next_call_goes_on_with(
             cut = dying.snapshot()
             assert (schema.FINAL in cut) == (schema.JOINING not in cut) or not cut
             store = MemoryStore(cut)
-            height = Snapshot(lab.genesis, store, lab.keys.verify).height
+            height = SnapshotBuilder(lab.genesis, store, lab.keys.verify).height
             before = len(members.asked)
             asyncio.run(joining(lab, store, members).run())
             equals_executed(lab, store)
-            again = [asked for _, asked in members.asked[before:] if isinstance(asked, AskOutlines)]
+            again = [
+                asked for _, asked in members.asked[before:] if isinstance(asked, OutlinesRequest)
+            ]
             assert not again or min(asked.height for asked in again) == height + 1
         writes += 1
     assert writes > 8
@@ -146,7 +148,7 @@ def test_a_source_that_let_go_of_the_state_is_asked_for_it_anew(lab: Lab) -> Non
 
     def forget(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
         nonlocal gone
-        if isinstance(question, AskState) and question.number == 1 and gone < 3:
+        if isinstance(question, StateRequest) and question.number == 1 and gone < 3:
             gone += 1
             return StateGone(question.height)
         return answer
@@ -168,11 +170,11 @@ def test_a_state_that_was_begun_is_gone_on_with_where_it_stopped(
     with pytest.raises(KeyboardInterrupt):
         asyncio.run(joining(lab, cut, members).run())
     store = MemoryStore(cut.snapshot())
-    taking = Snapshot(lab.genesis, store, lab.keys.verify).taking
+    taking = SnapshotBuilder(lab.genesis, store, lab.keys.verify).taking
     assert taking is not None
     before = len(members.asked)
     asyncio.run(joining(lab, store, members).run())
-    assert members.asked[before] == (NodeId(source), AskState(*taking[1:]))
+    assert members.asked[before] == (NodeId(source), StateRequest(*taking[1:]))
     equals_executed(lab, store)
 
 
@@ -189,7 +191,7 @@ def test_a_power_cut_while_a_state_is_given_up_blames_nobody(
     for writes in range(1, 5):
         cut = Dying(begun.snapshot(), writes)
         with pytest.raises(KeyboardInterrupt):
-            Snapshot(lab.genesis, cut, lab.keys.verify).drop_state()
+            SnapshotBuilder(lab.genesis, cut, lab.keys.verify).drop_state()
         store = MemoryStore(cut.snapshot())
         attempt = joining(lab, store, members)
         asyncio.run(attempt.run())
@@ -202,10 +204,10 @@ def test_a_power_cut_while_a_state_is_given_up_blames_nobody(
 
 def test_joiners_share_one_budget_and_wait_for_it(lab: Lab) -> None:
     ledger, snapshots, at_ms = lab.core(0).ledger, Snapshots(), lab.now_ms
-    asked = AskOutlines(1, 2**62)
+    asked = OutlinesRequest(1, 2**62)
     assert isinstance(snapshots.answer(asked, NodeId(1), ledger, at_ms, 2**20), Outlines)
     wait = snapshots.answer(asked, NodeId(2), ledger, at_ms, 2**20)
-    assert isinstance(wait, NotNow)
+    assert isinstance(wait, RetryLater)
     assert wait.wait_ms >= 1
     later_ms = at_ms + wait.wait_ms
     assert isinstance(snapshots.answer(asked, NodeId(2), ledger, later_ms, 2**20), Outlines)
@@ -214,7 +216,7 @@ def test_joiners_share_one_budget_and_wait_for_it(lab: Lab) -> None:
 def test_who_asks_more_often_has_no_more_of_it(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """One asks every millisecond, the other once in twenty: both have the same share, and together no more than one alone."""
     monkeypatch.setattr("tallystick.node.core.sync.snapshot_server.READ_BYTES_PER_MS", 16)
-    ledger, snapshots, asked = lab.core(0).ledger, Snapshots(), AskOutlines(1, 2**62)
+    ledger, snapshots, asked = lab.core(0).ledger, Snapshots(), OutlinesRequest(1, 2**62)
     had = {NodeId(1): 0, NodeId(2): 0}
     for at_ms in range(lab.now_ms, lab.now_ms + 20_000):
         for peer, every_ms in ((NodeId(1), 1), (NodeId(2), 20)):
@@ -237,24 +239,24 @@ def test_large_rows_cost_less_of_the_budget_than_small_ones(lab: Lab) -> None:
         for number in range(4):
             height = ledger.height if number else 0
             at_ms += 1_000
-            given = snapshots.answer(AskState(height, number), NodeId(1), ledger, at_ms, 0)
+            given = snapshots.answer(StateRequest(height, number), NodeId(1), ledger, at_ms, 0)
             assert isinstance(given, StateChunk)
-        wait = snapshots.answer(AskState(ledger.height, 4), NodeId(1), ledger, at_ms, 0)
-        assert isinstance(wait, NotNow)
+        wait = snapshots.answer(StateRequest(ledger.height, 4), NodeId(1), ledger, at_ms, 0)
+        assert isinstance(wait, RetryLater)
         waits.append(wait.wait_ms)
     assert waits[0] > 3 * waits[1]
 
 
 def test_a_peer_that_does_not_wait_is_not_answered_any_more(lab: Lab) -> None:
-    ledger, snapshots, asked = lab.core(0).ledger, Snapshots(), AskState(0, 0)
+    ledger, snapshots, asked = lab.core(0).ledger, Snapshots(), StateRequest(0, 0)
     said = [snapshots.answer(asked, NodeId(1), ledger, lab.now_ms, 0) for _ in range(EARLY_MAX + 9)]
     assert isinstance(said[0], StateChunk)
-    assert all(isinstance(each, NotNow) for each in said[1 : EARLY_MAX + 1])
+    assert all(isinstance(each, RetryLater) for each in said[1 : EARLY_MAX + 1])
     assert said[EARLY_MAX + 1 :] == [None] * 8
     later = snapshots.answer(asked, NodeId(1), ledger, lab.now_ms + 1_000, 0)
     assert isinstance(later, StateChunk)
     step = Step()
-    served, judging = Served(), Judging(ledger, Mempool(NodeId(0)))
+    served, judging = CatchUpServer(), ProposalValidator(ledger, Mempool(NodeId(0)))
     for _ in range(EARLY_MAX + 2):
         served.answer(asked, NodeId(1), ledger, judging, lab.now_ms, step)
     assert [note.name for note in step.trace_events] == ["peer-asks-too-much"]
@@ -266,12 +268,12 @@ def test_few_states_are_held_one_for_each_peer_and_none_for_ever(lab: Lab) -> No
     def answered(height: int, number: int, peer: int) -> CatchUpMessage | None:
         nonlocal at_ms
         at_ms += 500
-        return snapshots.answer(AskState(height, number), NodeId(peer), ledger, at_ms, 0)
+        return snapshots.answer(StateRequest(height, number), NodeId(peer), ledger, at_ms, 0)
 
     for peer in range(STATES_MAX):
         for _ in range(3):
             assert isinstance(answered(0, 0, peer), StateChunk)
-    assert isinstance(answered(0, 0, 99), NotNow)
+    assert isinstance(answered(0, 0, 99), RetryLater)
     assert isinstance(answered(ledger.height, 1, 99), StateGone)
     first = answered(ledger.height, 1, 0)
     assert isinstance(first, StateChunk)
@@ -338,7 +340,7 @@ def test_what_is_below_the_snapshot_is_answered_with_its_reason(lab: Lab) -> Non
     assert mine.block.header == theirs.block.header
     answer = serve(ledger, 1)
     assert answer == BelowSnapshot(1, ledger.height + 1)
-    assert answers(AskBlocks(1), answer)
+    assert answers(BlocksRequest(1), answer)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*Use depth merkle"):
         verify(store, lab.genesis, Depth.EXECUTE, check_vote=lab.keys.verify)
 
@@ -356,9 +358,9 @@ def test_a_follower_passes_over_whoever_joined_from_a_snapshot(lab: Lab) -> None
             if isinstance(effect, CheckBodies):
                 verdicts = tuple([lab.bodies.check(raw) for raw in effect.bodies])
                 events.append(BodiesChecked(effect.token, verdicts))
-            elif isinstance(effect, Hearsay) and effect.to is not None:
+            elif isinstance(effect, SendNow) and effect.to is not None:
                 question = CATCH_UP_MESSAGE.decode(effect.frame[1:])
-                assert isinstance(question, AskBlocks)
+                assert isinstance(question, BlocksRequest)
                 answer = CATCH_UP_MESSAGE.encode(serve(ledgers[effect.to], question.height))
                 events.append(PeerFrame(effect.to, pack(Channel.CATCH_UP, answer)))
                 asked.add(effect.to)

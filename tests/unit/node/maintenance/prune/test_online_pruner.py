@@ -23,9 +23,9 @@ from tallystick.node.core.ledger.pruning_boundary import first_of
 from tallystick.node.core.ports import Pairs
 from tallystick.node.maintenance.prune import online_pruner, pruner
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import Gone, Pruner, archiving
-from tallystick.node.maintenance.prune.pruner import next_piece, prune
-from tallystick.node.maintenance.prune.unarchive import put_back
+from tallystick.node.maintenance.prune.online_pruner import PendingDeletions, Pruner, archiving
+from tallystick.node.maintenance.prune.pruner import next_prunable_range, prune
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.security.real_node import RealNetwork
@@ -89,7 +89,7 @@ def test_it_leaves_what_the_command_leaves_and_the_network_settles_on(
     assert pay(lab, 0).state == "final"
     assert len(set(lab.heights())) == 1
     assert looked(lab, stored(lab), Depth.MERKLE).findings == ()
-    put_back(lab.box(0).store, lab.genesis, online, check_vote=lab.keys.verify)
+    restore_blocks(lab.box(0).store, lab.genesis, online, check_vote=lab.keys.verify)
     assert stored(lab).keys() >= stored(lab, 1).keys() - {schema.ENGINE, schema.GUARD}
     assert looked(lab, stored(lab), Depth.EXECUTE).findings == ()
 
@@ -124,7 +124,7 @@ def test_a_power_cut_before_the_disk_had_it_begins_the_same_piece_again(
         pass
     assert pay(lab, 0).state == "final"
     assert len(set(lab.heights())) == 1
-    put_back(box.store, lab.genesis, archive, check_vote=lab.keys.verify)
+    restore_blocks(box.store, lab.genesis, archive, check_vote=lab.keys.verify)
     assert looked(lab, stored(lab, 3), Depth.EXECUTE).findings == ()
 
 
@@ -134,10 +134,10 @@ def test_ids_are_looked_up_only_where_somebody_may_have_taken_them_again(lab: La
     block = ledger.block(1)
     assert block is not None
     assert not ledger.state.ids.may_be_retaken(block.header.time_ms)
-    quick = next_piece(store, lab.genesis, 0, ledger.state.ids.may_be_retaken)
+    quick = next_prunable_range(store, lab.genesis, 0, ledger.state.ids.may_be_retaken)
     assert quick is not None
     assert any(key.startswith(schema.TAKEN) for pairs in quick.steps for key in pairs)
-    assert quick == next_piece(store, lab.genesis)
+    assert quick == next_prunable_range(store, lab.genesis)
     lab.crash(0)
     lab.start(0)
     assert lab.core(0).ledger.state.ids.may_be_retaken(block.header.time_ms)
@@ -147,7 +147,7 @@ def test_an_id_that_is_taken_again_while_its_first_block_leaves_stays_taken(tmp_
     lab, first = settled_long_ago()
     pieces = []
     reading = MemoryStore(stored(lab))
-    while (piece := next_piece(reading, lab.genesis)) is not None:
+    while (piece := next_prunable_range(reading, lab.genesis)) is not None:
         pieces.append(piece)
         reading.write(piece.steps)
     again = replace(first, valid_until_ms=lab.now_ms + 5_000)
@@ -183,7 +183,9 @@ def test_an_id_stays_taken_though_who_took_it_again_stood_far_above_the_last_fin
     lab.cut = set()
     assert below is not None
     lab.say(leader, late, Decided(below))
-    piece = next_piece(lab.box(late).store, lab.genesis, 0, ledger.state.ids.may_be_retaken)
+    piece = next_prunable_range(
+        lab.box(late).store, lab.genesis, 0, ledger.state.ids.may_be_retaken
+    )
     assert piece is not None
     assert piece.read_at == ledger.height == others.height - 1
     assert others.blocks.certificate is not None
@@ -218,19 +220,25 @@ async def until(done: Callable[[], bool]) -> None:
             await asyncio.sleep(0)
 
 
-def gone(number: int) -> Gone:
-    return Gone(number, [{bytes([number]): None}, {}], is_all=True)
+def gone(number: int) -> PendingDeletions:
+    return PendingDeletions(number, [{bytes([number]): None}, {}], is_all=True)
 
 
 def test_pieces_are_forgotten_in_order_and_trouble_is_tried_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(online_pruner, "TROUBLE_S", 0.0)
+    monkeypatch.setattr(online_pruner, "ERROR_PAUSE_S", 0.0)
     full = OperationalError("the disk under the archive is full")
-    given: list[Gone | Exception | None] = [gone(1), full, ValueError("a surprise"), None, gone(2)]
+    given: list[PendingDeletions | Exception | None] = [
+        gone(1),
+        full,
+        ValueError("a surprise"),
+        None,
+        gone(2),
+    ]
     forgotten: list[tuple[Pairs, int]] = []
 
-    def next_gone() -> Gone | None:
+    def next_gone() -> PendingDeletions | None:
         found = given.pop(0) if given else None
         if isinstance(found, Exception):
             raise found
@@ -249,17 +257,17 @@ def test_pieces_are_forgotten_in_order_and_trouble_is_tried_again(
 @pytest.mark.parametrize(
     ("gone", "pauses_s"),
     [
-        (Gone(1, []), 40),
-        (Gone(1, [], came_in_s=100), 40),
-        (Gone(1, [], came_in_s=30), 5),
-        (Gone(1, [], came_in_s=15), 0),
-        (Gone(1, [], is_all=True, came_in_s=15), 600),
+        (PendingDeletions(1, []), 40),
+        (PendingDeletions(1, [], came_in_s=100), 40),
+        (PendingDeletions(1, [], came_in_s=30), 5),
+        (PendingDeletions(1, [], came_in_s=15), 0),
+        (PendingDeletions(1, [], is_all=True, came_in_s=15), 600),
         (None, 600),
     ],
     ids=["rests", "has time", "keeps pace", "is late", "gathers", "has nothing to do"],
 )
 def test_it_rests_unless_blocks_come_faster_than_they_leave(
-    monkeypatch: pytest.MonkeyPatch, gone: Gone | None, pauses_s: float
+    monkeypatch: pytest.MonkeyPatch, gone: PendingDeletions | None, pauses_s: float
 ) -> None:
     """Under a load that leaves it little of the machine a fixed rest would let the disk fill."""
     clock = iter((0.0, 10.0, 10.0))  # a piece takes ten seconds

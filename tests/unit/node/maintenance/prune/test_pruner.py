@@ -22,10 +22,10 @@ from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.prune import pruner, unarchive
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import Pruned, prune
-from tallystick.node.maintenance.prune.unarchive import put_back
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.findings import Depth
-from tallystick.node.maintenance.verify.ledger_diff import StoredSide, compare
+from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, Lab
@@ -56,7 +56,7 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def back(lab: Lab, store: MemoryStore, archive: Archive) -> Pruned:
-    return put_back(store, lab.genesis, archive, check_vote=lab.keys.verify)
+    return restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
 
 
 def pruned(lab: Lab, archive: Path, keys: Keys = ()) -> MemoryStore:
@@ -354,13 +354,13 @@ def test_compared_with_a_whole_one_it_is_the_same_from_its_horizon_on(
     lab: Lab, tmp_path: Path
 ) -> None:
     store = pruned(lab, tmp_path)
-    whole, small = (StoredSide("a", MemoryStore(stored(lab))), StoredSide("b", store))
+    whole, small = (StoredLedger("a", MemoryStore(stored(lab))), StoredLedger("b", store))
     assert compare(whole, small, lab.genesis).kind == "same"
     assert compare(small, small, lab.genesis).kind == "same"
     horizon = horizon_of(store)
     assert horizon is not None
     moved = HORIZON.encode(replace(horizon, header=replace(horizon.header, proposer=3)))
-    strange = StoredSide("d", MemoryStore({**store.snapshot(), schema.HORIZON: moved}))
+    strange = StoredLedger("d", MemoryStore({**store.snapshot(), schema.HORIZON: moved}))
     assert compare(whole, strange, lab.genesis).sentence.startswith(
         "the ledgers diverge at or below block"
     )

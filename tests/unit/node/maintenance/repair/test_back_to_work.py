@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.consensus.stall_status import Phase
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
 from tests.unit.node.maintenance.disk import on_disk, rows_in
@@ -28,7 +28,7 @@ def test_a_repaired_member_votes_on(tmp_path: Path, height: int) -> None:
         lab.answer(0, lab.pay())
     lost = schema.at_height(schema.BLOCK, height)
     folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != lost})
-    node = Node(folder, lab.genesis, True, guard)
+    node = RepairTarget(folder, lab.genesis, True, guard)
     done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
     assert done.height >= 7
     assert height in done.fetched
@@ -84,7 +84,7 @@ def test_where_nobody_has_old_blocks_a_member_comes_back_from_a_snapshot_with_it
         lab.crash(3)
     guard = lab.box(3).guard.read()
     folder = on_disk(tmp_path / "data", rows)
-    node = Node(folder, lab.genesis, True, guard)
+    node = RepairTarget(folder, lab.genesis, True, guard)
     done = asyncio.run(
         repair(
             node,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.repair.procedure import Node, repair
+from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.crypto import VoteKeys
 from tests.sim.plan import Plan
@@ -51,7 +51,7 @@ def test_a_repaired_member_takes_its_place_again(
     lost = int.from_bytes(rows[schema.FINAL][:8], "big") - lost_from_top
     gone = schema.at_height(schema.BLOCK, lost)
     folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != gone})
-    work = Node(folder, lab.genesis, True, guard)
+    work = RepairTarget(folder, lab.genesis, True, guard)
     peer = Peer(lab, others[0])
     done = asyncio.run(repair(work, peer.ask, check_vote=lab.keys.verify))
     assert lost in done.fetched
@@ -87,7 +87,7 @@ def test_a_repaired_ledger_ends_no_lower_than_the_members_own_record_calls_final
     for height in (final - 1, final):
         lost += [schema.at_height(table, height) for table in (schema.BLOCK, schema.LINK)]
     folder = on_disk(tmp_path, {key: rows[key] for key in rows if key not in lost})
-    work = Node(folder, lab.genesis, True, guard)
+    work = RepairTarget(folder, lab.genesis, True, guard)
     done = asyncio.run(repair(work, Peer(lab, 2).ask, check_vote=lab.keys.verify))
     assert done.height >= final
     assert rows_in(folder)[schema.ENGINE] == rows[schema.ENGINE]

@@ -18,11 +18,11 @@ from tallystick.node.core.ledger.ledger import Ledger, _encode
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.messages import Blocks
 from tallystick.node.maintenance import data_folder as folder_module
-from tallystick.node.maintenance.atomic_swap import Aside, unfinished
+from tallystick.node.maintenance.atomic_swap import StagingFolder, unfinished
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair
-from tallystick.node.maintenance.repair.rebuild import AskPeers, Rebuilding
-from tallystick.node.maintenance.repair.safety_state import Forgotten, promises_of
+from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
+from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
+from tallystick.node.maintenance.repair.safety_state import VoteRecordLost, recover_commitments
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
@@ -47,7 +47,7 @@ def mended(
     rebuild: bool = False,
     give_up_held: bool = False,
 ) -> Repaired:
-    node = Node(folder, lab.genesis, True, lab.box(0).guard.read())
+    node = RepairTarget(folder, lab.genesis, True, lab.box(0).guard.read())
     return asyncio.run(
         repair(
             node,
@@ -221,7 +221,7 @@ def test_a_member_whose_promises_are_damaged_is_refused_with_the_way_out(
 ) -> None:
     damaged = {**rows, key: rows[key][:-1], block_key(3): b"\xc0"}
     folder = on_disk(tmp_path, damaged)
-    with pytest.raises(Forgotten, match="spare id"):
+    with pytest.raises(VoteRecordLost, match="spare id"):
         mended(lab, folder, Peer(lab).ask)
     assert rows_in(folder) == damaged
     assert unfinished(folder) is None
@@ -232,19 +232,19 @@ def test_a_damaged_block_above_the_final_height_is_a_damaged_promise(
 ) -> None:
     key, block = pending_above(lab, rows)
     folder = on_disk(tmp_path, {**rows, key: with_byte(block, 40)})
-    with pytest.raises(Forgotten, match="stored before a vote, is damaged"):
+    with pytest.raises(VoteRecordLost, match="stored before a vote, is damaged"):
         mended(lab, folder, None, rebuild=True)
 
 
 def test_a_guard_ahead_of_the_database_is_refused(lab: Lab, rows: dict[bytes, bytes]) -> None:
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     ahead = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1))
-    with pytest.raises(Forgotten, match="guard is ahead of the database"):
-        promises_of(MemoryStore(rows), "pbft", 7, ahead)
+    with pytest.raises(VoteRecordLost, match="guard is ahead of the database"):
+        recover_commitments(MemoryStore(rows), "pbft", 7, ahead)
     gone = {key: rows[key] for key in rows if key != schema.GUARD}
-    with pytest.raises(Forgotten, match="guard is ahead"):
-        promises_of(MemoryStore(gone), "pbft", 7, rows[schema.GUARD])
-    assert promises_of(MemoryStore(rows), "pbft", 7, rows[schema.GUARD]).rows[schema.GUARD]
+    with pytest.raises(VoteRecordLost, match="guard is ahead"):
+        recover_commitments(MemoryStore(gone), "pbft", 7, rows[schema.GUARD])
+    assert recover_commitments(MemoryStore(rows), "pbft", 7, rows[schema.GUARD]).rows[schema.GUARD]
 
 
 def test_another_networks_genesis_file_is_named_before_anything_is_mended(
@@ -285,9 +285,9 @@ def test_a_flipped_bit_in_the_log_is_no_torn_tail(
     flip(log, log.stat().st_size // 2)
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
-    with pytest.raises(Forgotten, match="cannot open the database"):
+    with pytest.raises(VoteRecordLost, match="cannot open the database"):
         mended(lab, tmp_path, Peer(lab).ask)
-    observer = Node(tmp_path, lab.genesis, member=False)
+    observer = RepairTarget(tmp_path, lab.genesis, member=False)
     done = asyncio.run(repair(observer, Peer(lab).ask, check_vote=lab.keys.verify))
     assert (done.rebuilt, done.height) == (True, 0)  # it follows from the start
 
@@ -332,14 +332,14 @@ def test_a_rebuilding_that_loses_power_at_any_write_goes_on_where_it_was(
     source = MemoryStore(rows)
     for writes in range(9):
         target = FailingStore({}, writes)
-        run = Rebuilding(lab.genesis, source, target, None, lab.keys.verify).run(7)
+        run = LedgerRebuilder(lab.genesis, source, target, None, lab.keys.verify).run(7)
         if writes < 8:
             with pytest.raises(PowerLost):
                 asyncio.run(run)
         else:
             asyncio.run(run)
         survived = MemoryStore(target.snapshot())
-        again = Rebuilding(lab.genesis, source, survived, None, lab.keys.verify)
+        again = LedgerRebuilder(lab.genesis, source, survived, None, lab.keys.verify)
         ledger = asyncio.run(again.run(7))
         assert ledger.link == lab.core(0).ledger.link
         derived = {key: rows[key] for key in rows if key not in (schema.ENGINE, schema.GUARD)}
@@ -381,7 +381,7 @@ def test_an_exchange_that_loses_power_at_any_step_is_finished_by_the_next_call(
 
 def test_a_node_does_not_start_in_the_middle_of_a_repair(tmp_path: Path) -> None:
     with DataFolder(tmp_path) as folder:
-        half = Aside(folder, "repair")
+        half = StagingFolder(folder, "repair")
         half.open().close()
         assert "a repair of the ledger" in str(unfinished(tmp_path))
         half.drop()

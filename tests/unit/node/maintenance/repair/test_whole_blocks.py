@@ -14,20 +14,20 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import first_of, whole_from
 from tallystick.node.core.messages import (
-    AskBlocks,
-    AskOutlines,
     BelowSnapshot,
     Blocks,
+    BlocksRequest,
     CatchUpMessage,
+    OutlinesRequest,
 )
 from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.join.procedure import join
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
 from tallystick.node.maintenance.prune.block_completion import fill, fill_from_members
 from tallystick.node.maintenance.prune.pruner import Pruned, prune
-from tallystick.node.maintenance.prune.unarchive import put_back
-from tallystick.node.maintenance.repair.procedure import Node, Repaired, repair
-from tallystick.node.maintenance.repair.safety_state import Forgotten
+from tallystick.node.maintenance.prune.unarchive import restore_blocks
+from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
+from tallystick.node.maintenance.repair.safety_state import VoteRecordLost
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
@@ -60,14 +60,14 @@ def pruned(lab: Lab, archive: Archive) -> dict[bytes, bytes]:
 def mended(
     lab: Lab, folder: Path, archive: Archive | None, sources: Members, snapshot: bool = False
 ) -> Repaired:
-    node = Node(folder, lab.genesis, True, lab.box(0).guard.read(), archive=archive)
+    node = RepairTarget(folder, lab.genesis, True, lab.box(0).guard.read(), archive=archive)
     work = repair(node, None, check_vote=lab.keys.verify, sources=sources, snapshot=snapshot)
     return asyncio.run(work)
 
 
 def back(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> tuple[MemoryStore, Pruned]:
     store = MemoryStore(rows)
-    return store, put_back(store, lab.genesis, archive, check_vote=lab.keys.verify)
+    return store, restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
 
 
 def is_all_there(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> None:
@@ -126,7 +126,7 @@ def test_a_block_that_nobody_has_whole_is_an_outline_and_the_others_stay(
     rows = pruned(lab, archive)
     last = lab.core(0).ledger.height
     folder = on_disk(tmp_path / "data", without(rows, last - 1))
-    quiet = silent_about(AskBlocks)
+    quiet = silent_about(BlocksRequest)
     done = mended(lab, folder, archive, Members(lab, _0=quiet, _1=quiet, _2=quiet))
     assert done.without == (last - 1,)
     again = rows_in(folder)
@@ -239,7 +239,7 @@ def test_a_flipped_bit_anywhere_in_the_database_costs_no_block(lab: Lab, tmp_pat
         flip(folder / "ledger" / table.name, size * part // 24 + 11)
         try:
             done = mended(lab, folder, archive, Members(lab))
-        except Forgotten:
+        except VoteRecordLost:
             assert unfinished(folder) is None
             continue
         repaired += done.rebuilt
@@ -257,7 +257,7 @@ def test_one_liar_costs_no_whole_block(lab: Lab, tmp_path: Path, liar: int) -> N
     stranger = lab.pay()
 
     def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(question, AskOutlines) and question.height < last:
+        if isinstance(question, OutlinesRequest) and question.height < last:
             return BelowSnapshot(question.height, last)
         if isinstance(answer, Blocks):
             blocks = [
@@ -368,7 +368,7 @@ def test_whole_blocks_that_the_new_ledger_cannot_hold_are_archived(
     assert lab.core(1).ledger.first > last + 2
     archive = Archive(tmp_path / "archive")
     folder = on_disk(tmp_path / "data", rows if hole is None else without(rows, hole))
-    node = Node(folder, lab.genesis, True, guard, archive=archive)
+    node = RepairTarget(folder, lab.genesis, True, guard, archive=archive)
     members = Members(lab, others)
     done = asyncio.run(
         repair(node, None, check_vote=lab.keys.verify, sources=members, snapshot=True)

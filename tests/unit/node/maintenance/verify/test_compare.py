@@ -10,7 +10,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ledger.ledger import Ledger, _encode
-from tallystick.node.maintenance.verify.ledger_diff import Difference, StoredSide, compare
+from tallystick.node.maintenance.verify.ledger_diff import Difference, StoredLedger, compare
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import Lab
 from tests.unit.node.maintenance.stage import grown, stored, with_byte
@@ -22,7 +22,7 @@ def lab() -> Lab:
 
 
 def compared(lab: Lab, a: dict[bytes, bytes], b: dict[bytes, bytes]) -> Difference:
-    sides = (StoredSide("A's folder", MemoryStore(a)), StoredSide("B's folder", MemoryStore(b)))
+    sides = (StoredLedger("A's folder", MemoryStore(a)), StoredLedger("B's folder", MemoryStore(b)))
     return compare(*sides, lab.genesis)
 
 

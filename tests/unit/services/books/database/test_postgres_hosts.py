@@ -7,7 +7,7 @@ from sqlalchemy import Connection, text
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import open_database
-from tallystick.services.db.postgres_hosts import url_of_each
+from tallystick.services.db.postgres_hosts import split_by_host
 from tests.books.postgres import Server
 
 
@@ -43,7 +43,7 @@ def one(connection: Connection) -> object:
     ],
 )  # fmt: skip
 def test_every_host_of_a_url_has_a_url_of_its_own(url: str, each: list[str]) -> None:
-    assert url_of_each(url) == each
+    assert split_by_host(url) == each
 
 
 async def test_a_server_is_found_behind_others_that_are_down(server: Server) -> None:

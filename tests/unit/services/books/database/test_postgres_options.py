@@ -16,7 +16,7 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.store.tables import WEBHOOKS
-from tallystick.services.db.errors import POOLED, postgres_sentence
+from tallystick.services.db.errors import POOLED, postgres_error_message
 from tallystick.services.db.postgres_options import CONNECT_S, options_of
 from tallystick.services.personal_data.vault import Vault
 from tallystick.testing import free_base_port
@@ -120,8 +120,8 @@ async def test_behind_pgbouncer_the_books_say_what_is_wrong(server: Server) -> N
 
 def test_a_statement_that_another_connection_has_points_to_pgbouncer_too() -> None:
     """As it comes where PgBouncer was told to ignore our settings, and goes on to share connections."""
-    assert postgres_sentence(InvalidSQLStatementNameError("")) == POOLED
-    assert postgres_sentence(DuplicatePreparedStatementError("")) == POOLED
+    assert postgres_error_message(InvalidSQLStatementNameError("")) == POOLED
+    assert postgres_error_message(DuplicatePreparedStatementError("")) == POOLED
 
 
 @NEEDS_PGBOUNCER

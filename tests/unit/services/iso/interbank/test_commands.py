@@ -8,7 +8,7 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.cli import know_card, make_card, prove_message
+from tallystick.cli import make_card, prove_message, trust_card
 from tests.unit.cli.whole_command import have_whole_command
 
 
@@ -16,7 +16,7 @@ from tests.unit.cli.whole_command import have_whole_command
     ("command", "words"),
     [
         (make_card, []),
-        (know_card, ["bank-a.json"]),
+        (trust_card, ["bank-a.json"]),
         (prove_message, ["00" * 32, "--out", "x.json"]),
     ],
 )
