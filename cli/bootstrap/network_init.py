@@ -286,7 +286,7 @@ def _network_file(plan: NetworkPlan, founded: CreatedNetwork, books: Mapping[str
 
 
 _COMMON = """\
-# Node configuration. Paths are relative to this file. See docs/operations/run-a-node.md for all settings.
+# Node configuration. Paths are relative to this file. See docs/reference/settings.md for all settings.
 role = "{role}"
 id = {id}
 name = "{name}"

@@ -28,7 +28,7 @@ CONFIGURATION: Final = Path("/etc/tallystick")
 DATA: Final = Path("/var/lib/tallystick")
 
 _NODE: Final = """\
-# Node configuration. See docs/operations/run-a-node.md for all settings and their defaults.
+# Node configuration. See docs/reference/settings.md for all settings and their defaults.
 role = {role}
 id = {id}
 name = {name}

@@ -34,9 +34,9 @@ def test_payments_settle_on_while_each_service_is_dead_and_all_totals_agree(tmp_
 
 
 def test_the_manual_says_what_stops_without_each_service() -> None:
-    table = PAGE.read_text().partition("## What stops when one dies")[2].lower()
+    table = PAGE.read_text().partition("## Impact of an outage")[2].lower()
     dead = [line.split("|")[1] for line in table.splitlines() if line.startswith("| ")]
-    named = {"keycloak": "token issuer", "postgres": "postgresql"}
+    named = {"keycloak": "identity provider", "postgres": "postgresql"}
     for service in SERVICES:
         assert any(named.get(service, service) in row for row in dead), service
     assert set(local_services.SERVERS) <= set(SERVICES)
