@@ -18,7 +18,17 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
 ROOT = Path(__file__).resolve().parent.parent
-BARE_NAMES = ("node", "consensus", "contracts", "wallet", "network")
+BARE_NAMES = (
+    "node",
+    "consensus",
+    "contracts",
+    "wallet",
+    "network",
+    "services",
+    "server",
+    "cli",
+    "common",
+)
 USUAL_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(

@@ -41,7 +41,7 @@ def who_was_put_out_counts_on(patch: pytest.MonkeyPatch) -> None:
         founders = {entry.id: entry.vote_key for entry in ledger.genesis.members}
         return replace(setup, vote_keys=founders | dict(setup.vote_keys))
 
-    patch.setattr(replica.restoring, "setup_of", wider)
+    patch.setattr(replica.recovery, "setup_of", wider)
 
 
 @mutant(play(test_membership.test_one_change_closes_the_epoch_and_a_second_in_its_block_is_refused))  # fmt: skip

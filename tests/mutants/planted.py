@@ -151,7 +151,7 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
 )
 def guard_stays_behind_after_a_crash(patch: pytest.MonkeyPatch) -> None:
     """After a crash between database and guard the key's own record is not brought up."""
-    patch.setattr(replica.restoring, "guard_to_repeat", lambda *_: None)
+    patch.setattr(replica.recovery, "guard_to_repeat", lambda *_: None)
 
 
 @mutant(play(test_restart.test_a_batch_that_is_sent_on_while_it_is_read_back_keeps_its_row))

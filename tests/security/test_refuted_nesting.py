@@ -61,7 +61,7 @@ def test_a_process_whose_recursion_limit_was_raised_survives_nested_answers_and_
 
 def test_opening_a_keystore_leaves_the_recursion_limit_as_it_was() -> None:
     script = (
-        "import sys; from tallystick.wallet import keystore; before = sys.getrecursionlimit();"
+        "import sys; from tallystick.wallet.keys import keystore; before = sys.getrecursionlimit();"
         "keystore.decrypt(keystore.encrypt(bytes(31) + b'\\1', 'pw', fast=True), 'pw');"
         "assert 'py_ecc' in sys.modules; print(before == sys.getrecursionlimit())"
     )

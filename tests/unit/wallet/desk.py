@@ -18,9 +18,9 @@ from tests.unit.wallet.networks import small_network
 
 PATIENT = """
 from runpy import run_module
-from tallystick.wallet.cli import noting
+from tallystick.wallet.cli import reference_upload
 from tallystick.wallet.transport.endpoints import PATIENCE
-noting.NOTING_S = 120.0
+reference_upload.NOTING_S = 120.0
 for limit in ("connect_s", "answer_s"):
     object.__setattr__(PATIENCE, limit, 120.0)
 run_module("tallystick", run_name="__main__", alter_sys=True)

@@ -66,6 +66,7 @@ def test_the_list_says_that_a_score_is_why(
     rest = {
         "payment": None,
         "usual": None,
+        "since_held": None,
         "reference": "",
         "let_go_by": (),
         "since_ms": 0,

@@ -97,12 +97,12 @@ def test_the_exit_code_is_the_nodes_own_whatever_becomes_of_its_output(reads: bo
     """Python itself would end with 120, or wait for ever."""
     story = (
         "import os, sys\n"
-        "from tallystick.server.process.log_writer import LogOutput, let_go_of_output\n"
+        "from tallystick.server.process.log_writer import LogOutput, detach_output\n"
         "log = LogOutput()\n"
         "log.write('x' * 500_000 + chr(10))\n"
         "sys.stdout.write('left in the buffer')\n"
         "log.finish(0.01)\n"
-        "let_go_of_output()\n"
+        "detach_output()\n"
         "sys.exit(70)\n"
     )
     read, write = os.pipe()
@@ -143,7 +143,7 @@ late = Late()
 def test_errors_that_nobody_caught_are_lines_of_json_too() -> None:
     script = """
 import threading
-from tallystick.node.runtime.telemetry import configure_logging
+from tallystick.server.process.log_setup import configure_logging
 configure_logging("bank-a")
 def fail(): raise ValueError("in a thread")
 thread = threading.Thread(target=fail, name="worker")

@@ -3,14 +3,15 @@
 import re
 from pathlib import Path
 
+from tallystick import services
 from tallystick.cli import record_kinds as kinds
 
 
 def test_every_kind_of_record_is_joined():
-    node = Path(kinds.__file__).parents[1]
+    root = Path(services.__file__).parent
     made = [
         name
-        for path in node.rglob("*.py")
+        for path in root.rglob("*.py")
         for name in re.findall(r"\bKind\(\s*\"([^\"]+)\"", path.read_text())
     ]
     assert len(made) >= 5

@@ -8,7 +8,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy import insert, inspect, select, text
 
-import tallystick.node
+import tallystick.services
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store import notes
 from tallystick.services.books.store.migration_runner import VERSIONS, migrate
@@ -26,10 +26,10 @@ NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written
 
 async def test_the_migrations_make_the_tables_that_the_code_describes(database):
     """Those of all packages that keep something in the store, each in a module that is called after its tables."""
-    node = Path(tallystick.node.__file__).parent
-    for path in node.rglob("*tables*.py"):
-        parts = path.relative_to(node).with_suffix("").parts
-        import_module(".".join(("tallystick.node", *parts)))
+    root = Path(tallystick.services.__file__).parent
+    for path in root.rglob("*tables*.py"):
+        parts = path.relative_to(root).with_suffix("").parts
+        import_module(".".join(("tallystick.services", *parts)))
 
     def differences(connection):
         context = MigrationContext.configure(connection, opts={"version_table": VERSIONS})
