@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payee_credential import Badge
     from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
     from tallystick.wallet.errors import (
+        NotAccepted,
         NotTaken,
         OutcomeUnknown,
         Unreachable,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.payment_requests.status import RequestState, RequestStatus
     from tallystick.wallet.reads.node_reader import Balance
     from tallystick.wallet.transport.app_token import AppToken
+    from tallystick.wallet.transport.endpoints import Timeouts
     from tallystick.wallet.transport.network_file import NetworkFile, load_genesis
     from tallystick.wallet.transport.request_ids import request_id
     from tallystick.wallet.verification.proof_files import (
@@ -74,6 +76,7 @@ _HOMES = {
         "Settled",
     ),
     "tallystick.wallet.errors": (
+        "NotAccepted",
         "NotTaken",
         "OutcomeUnknown",
         "Unreachable",
@@ -91,6 +94,7 @@ _HOMES = {
     "tallystick.wallet.transport.request_ids": ("request_id",),
     "tallystick.wallet.payment_requests.status": ("RequestState", "RequestStatus"),
     "tallystick.wallet.keys.signers": ("LocalSigner", "Signer"),
+    "tallystick.wallet.transport.endpoints": ("Timeouts",),
 }
 """Module → the names that it lends to the face."""
 
@@ -114,6 +118,7 @@ __all__ = [
     "Interim",
     "LocalSigner",
     "NetworkFile",
+    "NotAccepted",
     "NotTaken",
     "Outcome",
     "OutcomeUnknown",
@@ -128,6 +133,7 @@ __all__ = [
     "Settled",
     "Signer",
     "Statement",
+    "Timeouts",
     "Unreachable",
     "Untrusted",
     "Verdict",

@@ -21,8 +21,8 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.holds import Deciding
-from tallystick.wallet._api.payment_requests import Requesting
+from tallystick.wallet._api.holds import HoldsMixin
+from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet.argument_checks import (
     account_from,
     id_from,
@@ -54,7 +54,7 @@ from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.submission.used_ids import UsedIds
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.connection import Connecting
-from tallystick.wallet.transport.endpoints import PATIENCE, Endpoints, Patience
+from tallystick.wallet.transport.endpoints import PATIENCE, Endpoints, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.payee_credentials import Badges
@@ -63,7 +63,7 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 
-class Wallet(Requesting, Deciding):
+class Wallet(PaymentRequestsMixin, HoldsMixin):
     """Pays and reads for one account. Use it in one event loop only; close it, or use it with `async with`."""
 
     def __init__(
@@ -74,7 +74,7 @@ class Wallet(Requesting, Deciding):
         token: str | AppToken | None = None,
         *,
         certificate: tuple[Path, Path] | None = None,
-        patience: Patience = PATIENCE,
+        patience: Timeouts = PATIENCE,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
         """Reads the files and opens no connection. The arguments are those of `connect`."""
@@ -110,7 +110,7 @@ class Wallet(Requesting, Deciding):
         token: str | AppToken | None = None,
         *,
         certificate: tuple[Path, Path] | None = None,
-        patience: Patience = PATIENCE,
+        patience: Timeouts = PATIENCE,
     ) -> "Connecting[Self]":
         """`await` it or use it with `async with`. Checks that a node answers and speaks for this genesis file.
 

@@ -28,11 +28,20 @@ class WalletError(Exception):
     """Under which the nodes' logs tell of this call; empty if nothing was to be sent."""
 
     def __init__(self, sentence: str, *, hint: str = "") -> None:
-        self.sentence = sentence
+        self.message = sentence
         self.hint = hint or type(self).hint
         Exception.__init__(self, sentence)
         if self.hint:
             self.add_note(f"hint: {self.hint}")  # stands below the sentence in a traceback
+
+    @property
+    def sentence(self) -> str:
+        """The earlier name of `message`, kept for compatibility."""
+        return self.message
+
+    @sentence.setter
+    def sentence(self, message: str) -> None:
+        self.message = message
 
     def about(self, reference: Reference) -> Self:
         """The same error with the `reference` of one transaction."""
@@ -54,7 +63,7 @@ class NoRights(BadFile, PermissionError):
     hint = "Check who owns the file and its folder, and their permissions."
 
     def __str__(self) -> str:
-        return self.sentence
+        return self.message
 
 
 class BadKeystore(WalletError):
@@ -131,7 +140,7 @@ class Archived(WalletError):
     hint = "Do not pay again. Ask a node that keeps old blocks, or an operator for its archive."
 
 
-class NotTaken(WalletError):
+class NotAccepted(WalletError):
     """Refused before ordering, and there is no receipt. `reason` says why.
 
     With a `reference`, f+1 members refused it. A lying node can hold the signed bytes and submit them later, until their deadline. So to
@@ -149,15 +158,19 @@ class NotTaken(WalletError):
         self.code = reason.code
         self.retryable = reason.retryable
 
-    def of_this_request(self) -> "NotTaken":
+    def of_this_request(self) -> "NotAccepted":
         """The same refusal, marked as one of the last request only: an earlier one may have sent the same bytes."""
         detail = self.detail.replace("Nothing was accepted.", "This request was not taken.")
-        twin = NotTaken(self.reason, detail, hint=self.hint)
+        twin = NotAccepted(self.reason, detail, hint=self.hint)
         twin.reference, twin.transactions_max = self.reference, self.transactions_max
         return twin
 
 
-class NotSent(NotTaken, Refused):
+NotTaken = NotAccepted
+"""The earlier name of `NotAccepted`, kept for compatibility."""
+
+
+class NotSent(NotAccepted, Refused):
     """The wallet's own check refused it, and nothing was sent. It is also a `Refused`, for programs that catch that."""
 
     reason: RejectReason
@@ -251,14 +264,14 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
         return NotFound(detail or reason.sentence)
     if reason is RejectReason.BELOW_SNAPSHOT:
         return Archived(detail or reason.sentence)
-    error = NotTaken(reason, detail)
+    error = NotAccepted(reason, detail)
     error.transactions_max = transactions_max
     return error
 
 
-def from_refused(refused: Refused) -> NotTaken:
+def from_refused(refused: Refused) -> NotAccepted:
     """The SDK's error for a refusal by our own checks."""
-    if isinstance(refused, NotTaken):
+    if isinstance(refused, NotAccepted):
         return refused
     error = NotSent(refused.reason, refused.detail)
     error.facts = refused.facts

@@ -55,7 +55,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed, unseal
-from tallystick.wallet.errors import NotTaken, WalletError
+from tallystick.wallet.errors import NotAccepted, WalletError
 
 SEND_S: Final = 30.0
 """For so long one call asks for outcomes. What has none then is asked for again later."""
@@ -436,7 +436,7 @@ class Paying:
             row, _ = paid
             reason = end.reason if isinstance(end, Rejected) else None
             is_void = reason in _NOT_AUTHORISED or (isinstance(end, Expired) and not end.receipt)
-            if (is_void or isinstance(end, NotTaken)) and self._is_late(row):
+            if (is_void or isinstance(end, NotAccepted)) and self._is_late(row):
                 abandoned.append(paid)
             elif isinstance(end, Held):
                 verdicts[row.number] = HELD

@@ -25,7 +25,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_code
 from tallystick.network.wire.transactions import Change
-from tallystick.wallet._api.submission import Sending
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
 from tallystick.wallet.core import account_record, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
@@ -59,7 +59,7 @@ class PlannedChange:
         return "\n".join(self.sentences)
 
 
-class Governing(Sending):
+class GovernanceMixin(SubmissionMixin):
     """See the module."""
 
     network: NetworkFile

@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Ruling, Subject
 from tallystick.network.wire.transactions.codec import decode, later_kind
-from tallystick.wallet._api.governance import Governing
+from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.core import hold_builder as waiting
 from tallystick.wallet.core.account_limits import Limits, limits_of
@@ -51,10 +51,10 @@ ASKED_EVERY_S: Final = 2.0
 log = logging.getLogger("tallystick.wallet")
 
 
-class Deciding(Governing):
+class HoldsMixin(GovernanceMixin):
     """See the module."""
 
-    async def end_of(
+    async def wait_for_outcome(
         self, payment: Interim | Reference, *, timeout_s: float | None = None
     ) -> FinalOutcome:
         """Wait until a payment waits no more, and return how it ended, verified. It ends at its deadline at the latest.
@@ -72,7 +72,7 @@ class Deciding(Governing):
                     reference.account, reference.id, reference.digest or None
                 )
             except WalletError as error:
-                why = error.sentence
+                why = error.message
                 if isinstance(error, NotFound) and await self._used_again(reference):
                     raise OutcomeUnknown(
                         "Its id has been used again since it ended, so nodes speak of the newer payment only",
@@ -139,7 +139,7 @@ class Deciding(Governing):
             since_held=None if activity is None else tuple(map(activity_of, activity)),
         )
 
-    async def let_go(
+    async def release(
         self,
         payment: Waiting,
         *,
@@ -242,6 +242,10 @@ class Deciding(Governing):
         rules = await self.record("rules")
         await self.learn_assets()
         return limits_of(name, record, rules, self.terms)
+
+    # Earlier names, kept for compatibility
+    end_of = wait_for_outcome
+    let_go = release
 
     async def _decide(
         self,

@@ -21,7 +21,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.governance import Governing
+from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet.argument_checks import account_from, refusing
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.payee_credential import (
@@ -51,7 +51,7 @@ REQUEST_LASTS: Final = timedelta(days=30)
 BADGE_LASTS: Final = timedelta(days=365)
 
 
-class Requesting(Governing):
+class PaymentRequestsMixin(GovernanceMixin):
     """See the module."""
 
     signer: Signer | None
@@ -124,7 +124,7 @@ class Requesting(Governing):
         check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "of genesis")
         return found
 
-    async def confirm_request(
+    async def verify_request(
         self, request: PaymentRequest | str, *, timeout_s: float | None = None
     ) -> PaymentRequest:
         """Return what somebody asks for, after checking that his bank has signed whose account it is, with the keys that f+1 members name today.
@@ -133,6 +133,8 @@ class Requesting(Governing):
         found, _ = self._request_and_bank(request)
         await self.badges.check(found.badge, timeout_s)
         return found
+
+    confirm_request = verify_request  # The earlier name, kept for compatibility.
 
     def _request_and_bank(
         self, request: PaymentRequest | str

@@ -29,7 +29,7 @@ BANKS_NAMED_MAX = 8
 """Banks that a message lists."""
 
 
-class Questions:
+class QueriesMixin:
     """The calls of `Wallet` that only read."""
 
     network: NetworkFile

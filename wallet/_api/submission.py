@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.queries import Questions
+from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet.argument_checks import is_new, refusing
 from tallystick.wallet.core.approvals import Signer, signed_by
 from tallystick.wallet.core.outcomes import (
@@ -29,7 +29,7 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.signed_transaction import Signed, seal
 from tallystick.wallet.core.tx_builder import same_intent
-from tallystick.wallet.errors import BadFile, NotSent, NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.event_loop_thread import on_callers_thread
 from tallystick.wallet.submission.idempotency import Earlier
 from tallystick.wallet.submission.retry import Retrying, Wait
@@ -39,7 +39,7 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 
-class Sending(Questions):
+class SubmissionMixin(QueriesMixin):
     """See the module."""
 
     checker: Checker
@@ -132,7 +132,7 @@ class Sending(Questions):
     ) -> Outcome:
         try:
             outcome = await self._pursue(signed, wait, timeout_s)
-        except NotTaken as refusal:
+        except NotAccepted as refusal:
             # The nodes are full or our clock is slow, but an earlier payment under this id may have settled.
             first = await self._earlier.outcome(transaction)
             if first is None:

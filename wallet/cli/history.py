@@ -15,7 +15,7 @@ from tallystick.wallet.cli.accounts import Which
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Holder, Json
 from tallystick.wallet.cli.output import harmless, moment, show_json, show_table, telling
-from tallystick.wallet.errors import NotFound, NotTaken
+from tallystick.wallet.errors import NotAccepted, NotFound
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.statement_file import ProvenStatement
@@ -172,7 +172,7 @@ async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
     except NotFound:
         try:
             await wallet.keep_proofs(period=period)
-        except NotTaken as refused:
+        except NotAccepted as refused:
             await wallet.keep_proofs()
             hint = (
                 "From now on the books keep them, twice a day: ask again when the period is over."

@@ -72,7 +72,7 @@ def let_go(payment: Digest, *, sender: Sending) -> None:
     async def call(wallet: "Wallet") -> "Outcome":
         nonlocal then
         case = None if sender.json else await _listed(wallet, payment)
-        outcome = await wallet.let_go(payment, id=sender.id, timeout_s=sender.timeout_s)
+        outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
         if outcome and case is not None:
             then = await _became(wallet, case)
         return outcome
@@ -180,7 +180,7 @@ async def _became(wallet: "Wallet", payment: "Reference") -> str:
     from tallystick.wallet.core.outcomes import Interim
 
     try:
-        end = await wallet.end_of(payment, timeout_s=ENDS_S)
+        end = await wallet.wait_for_outcome(payment, timeout_s=ENDS_S)
     except OutcomeUnknown:
         with suppress(WalletError):
             if isinstance(await wallet.resolve(payment), Interim):

@@ -30,8 +30,8 @@ from tallystick.wallet.errors import (
     BadFile,
     BadKeystore,
     Denied,
+    NotAccepted,
     NotFound,
-    NotTaken,
     OutcomeUnknown,
     Unreachable,
     Untrusted,
@@ -198,7 +198,7 @@ def fail(error: WalletError, json: bool, exit_code: int | None = None) -> NoRetu
             "hint": error.hint,
         }
         document |= names
-        if isinstance(error, NotTaken):
+        if isinstance(error, NotAccepted):
             document["retryable"] = error.retryable
         if error.request_id:
             document["request_id"] = error.request_id
@@ -211,7 +211,7 @@ def fail(error: WalletError, json: bool, exit_code: int | None = None) -> NoRetu
             typer.echo(f"       request {error.request_id}", err=True)
         if error.hint:
             typer.echo(f"hint:  {error.hint}", err=True)
-        if names and isinstance(error, NotTaken | Denied | Untrusted):
+        if names and isinstance(error, NotAccepted | Denied | Untrusted):
             typer.echo(
                 "hint:  To try again, use the same id: then only one of the two can settle.",
                 err=True,

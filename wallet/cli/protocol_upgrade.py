@@ -112,7 +112,7 @@ def raise_(level: Level, given: Given = None, *, sender: Sending) -> None:
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core.outcomes import is_final
-        from tallystick.wallet.errors import NotTaken
+        from tallystick.wallet.errors import NotAccepted
 
         found = await wallet.ready(level, _read(given))
         if not found.enough:
@@ -122,7 +122,7 @@ def raise_(level: Level, given: Given = None, *, sender: Sending) -> None:
             outcome = await wallet.raise_level(
                 found, id=sender.id, timeout_s=sender.timeout_s, keep=kept.write
             )
-        except NotTaken:
+        except NotAccepted:
             kept.drop()
             raise
         if is_final(outcome):

@@ -19,8 +19,8 @@ from tallystick.wallet.errors import (
     Archived,
     BadFile,
     Denied,
+    NotAccepted,
     NotFound,
-    NotTaken,
     Unreachable,
     Untrusted,
     WalletError,
@@ -345,7 +345,7 @@ class Asking:
         if reached > self._checker.height:
             try:
                 return await self._get("/v1/waiting", filters, CasesAnswer, reached)
-            except NotTaken as refusal:
+            except NotAccepted as refusal:
                 if refusal.reason is not RejectReason.NOT_READY:
                     raise
         return await self._get("/v1/waiting", filters, CasesAnswer)

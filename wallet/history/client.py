@@ -167,7 +167,7 @@ class BooksClient:
             try:
                 return await self._reached() or await self._asking.newest()
             except Unreachable as error:
-                raise Unreachable(f"The books do not answer: {error.sentence}") from None
+                raise Unreachable(f"The books do not answer: {error.message}") from None
 
         return Incoming(begin, newest, after)
 

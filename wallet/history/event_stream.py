@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from tallystick.wallet.errors import BadFile, NotTaken, Unreachable, Untrusted
+from tallystick.wallet.errors import BadFile, NotAccepted, Unreachable, Untrusted
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.streaming_response import opened
-from tallystick.wallet.transport.endpoints import HttpAnswer, Patience
+from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.responses import problem_of, read_json
 from tallystick.wallet.transport.tls import Credentials
@@ -32,7 +32,7 @@ class Listening:
     """One stream, at whichever of the books answers."""
 
     def __init__(
-        self, books: Sequence[EndpointEntry], credentials: Credentials, patience: Patience
+        self, books: Sequence[EndpointEntry], credentials: Credentials, patience: Timeouts
     ) -> None:
         self._books = tuple(books)
         self._credentials = credentials
@@ -58,11 +58,11 @@ class Listening:
                         yield line
                 why = self._why
             except Unreachable as error:
-                why = error.sentence
-            except NotTaken as error:
+                why = error.message
+            except NotAccepted as error:
                 if not error.retryable:
                     raise
-                why = error.sentence
+                why = error.message
             failures += 1
             if loop.time() - heard_s > self._patience.unreachable_s:
                 raise Unreachable(f"The books do not answer: {why}")
@@ -77,7 +77,7 @@ class Listening:
         async with opened(entry, path, self._credentials, self._patience, headers) as content:
             async for name, data, place in _events(content, entry.name):
                 if name == "end":
-                    self._why = problem_of(HttpAnswer(entry.name, 503, "", data)).sentence
+                    self._why = problem_of(HttpAnswer(entry.name, 503, "", data)).message
                     return
                 if data and name in LINE_EVENTS:
                     answer = HttpAnswer(entry.name, 200, "application/json", data)

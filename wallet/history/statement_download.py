@@ -11,7 +11,7 @@ from tallystick.wallet.errors import BadFile, Unreachable
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import Filters
 from tallystick.wallet.history.streaming_response import opened
-from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.tls import Credentials
 
@@ -22,7 +22,7 @@ KINDS: Final = {".xlsx": "xlsx", ".csv": "csv", ".json": "json", ".jsonl": "json
 async def save(
     books: Sequence[EndpointEntry],
     credentials: Credentials,
-    patience: Patience,
+    patience: Timeouts,
     path: str,
     filters: Filters,
     file: Path,

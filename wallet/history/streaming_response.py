@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import Unreachable
-from tallystick.wallet.transport.endpoints import HttpAnswer, Patience
+from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.transport.tls import Credentials, authorization, pinned_context
@@ -24,7 +24,7 @@ async def opened(
     entry: EndpointEntry,
     path: str,
     credentials: Credentials,
-    patience: Patience,
+    patience: Timeouts,
     headers: Mapping[str, str],
 ) -> "AsyncIterator[aiohttp.StreamReader]":
     """The body of a 200 answer, to be read piece by piece. What the books say against it is raised; `Unreachable` if they are silent, also

@@ -14,7 +14,7 @@ from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.marker_transactions import note_of, return_id_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
-from tallystick.wallet.errors import Archived, Denied, NotFound, NotTaken, Unreachable
+from tallystick.wallet.errors import Archived, Denied, NotAccepted, NotFound, Unreachable
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.payment_requests.request_payer import Settling
 from tallystick.wallet.submission.used_ids import NoOutcome
@@ -59,7 +59,7 @@ async def returned(
         found = await wallet.books.returned(wallet.account, payment.place)
     except (Denied, NotFound):  # a token that may only submit, or books of an earlier release
         return Returned()
-    except (Unreachable, NotTaken):
+    except (Unreachable, NotAccepted):
         if proven is None:
             raise
         return proven

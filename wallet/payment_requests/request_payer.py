@@ -74,7 +74,7 @@ class Settling(Protocol):
 
     @property
     def account(self) -> AccountId: ...
-    async def confirm_request(
+    async def verify_request(
         self, request: PaymentRequest | str, *, timeout_s: float | None
     ) -> PaymentRequest: ...
     async def send_once(
@@ -130,7 +130,7 @@ async def confirm_unless_paid(
     """Return None if the request may be paid. If its badge does not count, return the payment that was made while it did, or else raise
     `NotSent`: a payer who heard only "ask for a new request" would pay twice."""
     try:
-        await wallet.confirm_request(asked, timeout_s=timeout_s)
+        await wallet.verify_request(asked, timeout_s=timeout_s)
     except NotSent as refusal:
         if refusal.reason is not RejectReason.BAD_SIGNATURE or (asked.several and id_ is None):
             raise

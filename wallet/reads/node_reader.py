@@ -151,7 +151,7 @@ class Reader:
         except NotFound:
             if isinstance(unknown, Archived):
                 raise unknown from None
-            raise NotFound(unknown.sentence, hint=MAY_COME) from None
+            raise NotFound(unknown.message, hint=MAY_COME) from None
 
     async def outcome_of_bytes(self, reference: Reference) -> ReceiptOutcome:
         """The verified outcome of just these signed bytes, also where another transaction has their id. `NotFound` if no node shows it."""
@@ -326,7 +326,7 @@ class Reader:
                 # A node that does not know it cannot rule out that it was ordered.
                 problem = problem if isinstance(problem, Archived) else error
             except WalletError as error:
-                self._endpoints.failed(endpoint, error.sentence)
+                self._endpoints.failed(endpoint, error.message)
                 problem = problem or error
             else:
                 self._endpoints.well(endpoint)

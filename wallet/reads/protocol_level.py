@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, wanted_of
-from tallystick.wallet.errors import NotFound, NotTaken, WalletError
+from tallystick.wallet.errors import NotAccepted, NotFound, WalletError
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
@@ -98,7 +98,7 @@ async def ask_ready(
         pairs = zip(nodes, said, strict=True)
         said = await asyncio.gather(*(_caught_up(endpoints, *pair, level) for pair in pairs))
     why = {
-        endpoint.entry.node: answer.sentence
+        endpoint.entry.node: answer.message
         for endpoint, answer in zip(nodes, said, strict=True)
         if isinstance(answer, WalletError) and endpoint.entry.node is not None
     }
@@ -120,7 +120,7 @@ async def _is_behind(
     endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
 ) -> bool:
     """Return whether a node refused only because its ledger lags: its release knows the level, and its ledger is below it."""
-    if not (isinstance(answer, NotTaken) and answer.reason is RejectReason.WRONG_LEVEL):
+    if not (isinstance(answer, NotAccepted) and answer.reason is RejectReason.WRONG_LEVEL):
         return False
     try:
         status = read_json(await endpoints.call(endpoint, "GET", "/v1/status"), StatusAnswer)

@@ -18,7 +18,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Interim, is_final
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import Denied, NotTaken, OutcomeUnknown, Untrusted, WalletError
+from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, Untrusted, WalletError
 from tallystick.wallet.submission.retry import ATTEMPT_MS_MAX, Retrying, Tracker, told_of_before
 from tallystick.wallet.transport.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.request_ids import marked, request_id
@@ -166,7 +166,7 @@ class Bulk:
         no_room = False
         try:
             no_room = self._hear(chunk, endpoint, answer.key, read_bulk(answer))
-        except NotTaken as why:
+        except NotAccepted as why:
             most = why.transactions_max
             if most is not None and most < len(chunk.positions):
                 endpoint.transactions_max = most
@@ -174,17 +174,15 @@ class Bulk:
                 return True
             if why.retryable:
                 self._note_full(chunk, why)
-                self._endpoints.failed(endpoint, why.sentence, answer.retry_after_s)
+                self._endpoints.failed(endpoint, why.message, answer.retry_after_s)
                 return True
             self._note_refusal(chunk.positions, answer.key, why)
         except Denied as denied:
             self._note_refusal(chunk.positions, answer.key, denied)
-            self._endpoints.failed(endpoint, denied.sentence)
+            self._endpoints.failed(endpoint, denied.message)
         except WalletError as untrusted:
             self._note_sent(chunk, True)
-            self._endpoints.failed(
-                endpoint, untrusted.sentence, self._endpoints.patience.rest_s_max
-            )
+            self._endpoints.failed(endpoint, untrusted.message, self._endpoints.patience.rest_s_max)
         else:
             self._endpoints.well(endpoint)
             self._endpoints.took(endpoint, BULK, began_s)
@@ -250,7 +248,7 @@ class Bulk:
                 )
                 return
             why = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
-            if isinstance(why, NotTaken) and why.retryable:
+            if isinstance(why, NotAccepted) and why.retryable:
                 tracker.full = why
             else:
                 self._note_refusal([position], key, why)
@@ -308,11 +306,13 @@ class Bulk:
         for position in chunk.positions:
             self._trackers[position].sent |= sent
 
-    def _note_full(self, chunk: _Chunk, why: NotTaken) -> None:
+    def _note_full(self, chunk: _Chunk, why: NotAccepted) -> None:
         for position in chunk.positions:
             self._trackers[position].full = why
 
-    def _note_refusal(self, positions: Sequence[int], key: bytes, why: NotTaken | Denied) -> None:
+    def _note_refusal(
+        self, positions: Sequence[int], key: bytes, why: NotAccepted | Denied
+    ) -> None:
         for position in positions:
             believed = self._trackers[position].refused(key, why)
             if believed is not None:

@@ -15,8 +15,8 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.core.outcomes import Expired, FinalOutcome, Interim, Reference
 from tallystick.wallet.errors import (
     Archived,
+    NotAccepted,
     NotFound,
-    NotTaken,
     OutcomeUnknown,
     Untrusted,
     WalletError,
@@ -127,7 +127,7 @@ async def absence_of(
     answer = await endpoints.call(endpoint, "GET", f"{path}?{query}")
     try:
         document = read_json(answer, dict)
-    except NotTaken as refused:
+    except NotAccepted as refused:
         if refused.reason is RejectReason.ALREADY_ORDERED:
             raise _ordered(answer) from None
         raise

@@ -31,8 +31,8 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import (
     Archived,
     Denied,
+    NotAccepted,
     NotFound,
-    NotTaken,
     OutcomeUnknown,
     Unreachable,
     Untrusted,
@@ -75,14 +75,14 @@ class Tracker:
         self.signed = signed
         self.sent = False
         """Our bytes may have reached a node that did not plainly refuse them."""
-        self.full: NotTaken | None = None
+        self.full: NotAccepted | None = None
         self.distrust: WalletError | None = None
         self.late = False
         """A node says that the deadline has passed. A lying node can hold the bytes and submit them later, so its word is no proof:
         see `prove_expired`."""
         self.waits: Interim | None = None
         """The proof that it was ordered and waits for money or for a decision."""
-        self._refusals: dict[bytes, NotTaken | Denied] = {}
+        self._refusals: dict[bytes, NotAccepted | Denied] = {}
         self._voices = Voices(checker, endpoints)
 
     @property
@@ -90,7 +90,7 @@ class Tracker:
         """Some members refused, too few to be believed: others have to be asked."""
         return bool(self._refusals)
 
-    def refused(self, key: bytes, why: NotTaken | Denied) -> WalletError | None:
+    def refused(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
         """Record a refusal that a retry would not change, by the node with this TLS key. Returns the error to raise once f+1 members
         refused, else None."""
         if why.reason is RejectReason.PAST_DEADLINE:
@@ -101,11 +101,11 @@ class Tracker:
             return why.about(self.signed.reference)
         if self._agree(lambda each: isinstance(each, Denied)):
             return self.closing_error(
-                why.sentence
+                why.message
             )  # these nodes deny us access, so they cannot report the outcome
         return None
 
-    def _agree(self, counts: Callable[[NotTaken | Denied], bool]) -> bool:
+    def _agree(self, counts: Callable[[NotAccepted | Denied], bool]) -> bool:
         """Whether f+1 members gave a refusal for which `counts` is true, so that one of them is honest."""
         told = {key for key, why in self._refusals.items() if counts(why)}
         return self._voices.suffice(told)
@@ -166,7 +166,7 @@ class Retrying:
     async def _run(self) -> Outcome:
         try:
             outcome = await self._until_known()
-        except NotTaken as refusal:
+        except NotAccepted as refusal:
             if self._fresh:
                 raise
             # No node takes it now, but an earlier call may have sent it, and then it may be in a block.
@@ -249,16 +249,14 @@ class Retrying:
         except Untrusted as untrusted:
             self._tracker.sent = True  # a lying node may have passed the bytes on
             self._tracker.distrust = untrusted
-            self._endpoints.failed(
-                endpoint, untrusted.sentence, self._endpoints.patience.rest_s_max
-            )
+            self._endpoints.failed(endpoint, untrusted.message, self._endpoints.patience.rest_s_max)
             return None
 
     def _hear(self, endpoint: Endpoint, answer: HttpAnswer) -> Outcome | None:
         """The outcome that an answer proves, None to go on asking. Raises a refusal once f+1 members gave it, or `Untrusted`."""
         try:
             results = read_json(answer, SubmitAnswer).results
-        except (NotTaken, Denied) as why:
+        except (NotAccepted, Denied) as why:
             self._hear_refusal(endpoint, answer.key, why, answer.retry_after_s)
             return None
         except Archived:
@@ -273,7 +271,7 @@ class Retrying:
             WalletError
         ) as trouble:  # such as 500 and 503: the node had it, and cannot say what became of it
             self._tracker.sent = True
-            self._endpoints.failed(endpoint, trouble.sentence, answer.retry_after_s)
+            self._endpoints.failed(endpoint, trouble.message, answer.retry_after_s)
             return None
         if len(results) != 1:
             raise Untrusted(f"{endpoint.name} gave {len(results)} results for one transaction")
@@ -300,11 +298,11 @@ class Retrying:
         return Received(self._signed.reference, endpoint.name)
 
     def _hear_refusal(
-        self, endpoint: Endpoint, key: bytes, why: NotTaken | Denied, retry_after_s: float | None
+        self, endpoint: Endpoint, key: bytes, why: NotAccepted | Denied, retry_after_s: float | None
     ) -> None:
-        if isinstance(why, NotTaken) and why.retryable:
+        if isinstance(why, NotAccepted) and why.retryable:
             self._tracker.full = why
-            self._endpoints.failed(endpoint, why.sentence, retry_after_s)
+            self._endpoints.failed(endpoint, why.message, retry_after_s)
             return
         self._endpoints.well(endpoint)
         believed = self._tracker.refused(key, why)

@@ -113,7 +113,7 @@ class UsedIds:
                 return await self._round(account, id_)
             except Unreachable as error:
                 if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
-                    sentence = f"{UNKNOWN} ({error.sentence})"
+                    sentence = f"{UNKNOWN} ({error.message})"
                     raise Unreachable(sentence, hint=UNKNOWN_HINT) from None
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, patience.pause_s_max)
@@ -167,7 +167,7 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         except WalletError as error:
             raise Unreachable(
-                f"the nodes have pruned old blocks, and from the books: {error.sentence}"
+                f"the nodes have pruned old blocks, and from the books: {error.message}"
             ) from None
         return NoOutcome(Word.BOOKS) if found is None else found
 
@@ -259,8 +259,8 @@ class _Members:
             self.silence = str(silent)
             return None
         except WalletError as error:
-            self._endpoints.failed(endpoint, error.sentence)
-            self.silence = error.sentence
+            self._endpoints.failed(endpoint, error.message)
+            self.silence = error.message
             return None
         self._heard_from.add(answer.key)
         self._endpoints.well(endpoint)
@@ -284,7 +284,7 @@ class _Members:
             self.pruned = True
             if _names_a_block(answer):
                 self._remembering.add(answer.key)
-                self.used = f"{answer.node} says that this id was used: {archived.sentence}"
+                self.used = f"{answer.node} says that this id was used: {archived.message}"
             return None
         return self._checker.receipt_of_id(answer.node, document, self._account, self._id, None)
 

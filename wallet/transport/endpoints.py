@@ -51,7 +51,7 @@ TRY_AGAIN_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class Timeouts:
     """How long the wallet waits, in seconds. Tests make all of it tiny."""
 
     connect_s: float = 2.0
@@ -76,7 +76,10 @@ class Patience:
     """`attempt_s` of the first node that is asked. It doubles from node to node, and is longer if payments usually take longer."""
 
 
-PATIENCE = Patience()
+Patience = Timeouts
+"""The earlier name of `Timeouts`, kept for compatibility."""
+
+PATIENCE = Timeouts()
 """The defaults."""
 
 
@@ -159,7 +162,7 @@ class Endpoints:
         self,
         entries: Sequence[EndpointEntry],
         credentials: Credentials,
-        patience: Patience = PATIENCE,
+        patience: Timeouts = PATIENCE,
         clock_s: Callable[[], float] = time.monotonic,
         watched: Sequence[EndpointEntry] = (),
         behind: Sequence[EndpointEntry] = (),

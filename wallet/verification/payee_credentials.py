@@ -163,4 +163,4 @@ class _Question:
         except Denied as denied:
             self._denials[answer.key] = denied
         except WalletError as error:
-            self.silence = f"{answer.node}: {error.sentence}"
+            self.silence = f"{answer.node}: {error.message}"

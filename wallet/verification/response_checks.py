@@ -69,7 +69,7 @@ from tallystick.wallet.core.outcomes import (
     Settled,
 )
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import Denied, NotTaken, Untrusted, from_problem
+from tallystick.wallet.errors import Denied, NotAccepted, Untrusted, from_problem
 from tallystick.wallet.transport.responses import AccountAnswer, SubmitResult
 
 T = TypeVar("T")
@@ -108,13 +108,13 @@ class Checker:
         """The members of the latest epoch that a receipt or a certified header has shown."""
         return MemberSet.of(self._verifier.newest, self.genesis.engine)
 
-    def refusal(self, node: str, code: str, detail: str) -> NotTaken | Denied:
+    def refusal(self, node: str, code: str, detail: str) -> NotAccepted | Denied:
         """A node's refusal of one transaction as an error. `Untrusted` if nothing is refused before ordering with that code."""
         reason = BY_CODE.get(code)
         # Both nodes and the ledger check the payer's keys, so this code can also come before ordering.
         refuses = reason is not None and (not reason.on_ledger or reason in _UNAUTHORISED)
         error = from_problem(code, detail) if refuses else None
-        if not isinstance(error, NotTaken | Denied):
+        if not isinstance(error, NotAccepted | Denied):
             raise Untrusted(f"{node} refused with {code!r}, which refuses nothing before ordering")
         return error
 

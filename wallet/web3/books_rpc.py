@@ -72,7 +72,7 @@ class EthereumBooks:
                     raise
                 trouble = error
             except WalletError as error:
-                self._endpoints.failed(endpoint, error.sentence)
+                self._endpoints.failed(endpoint, error.message)
                 trouble = trouble or error
             else:
                 self._endpoints.well(endpoint)

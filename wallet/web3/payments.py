@@ -23,7 +23,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Settled, is_final
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import Denied, NotTaken, OutcomeUnknown
+from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown
 
 if TYPE_CHECKING:
     from tallystick.network.ethereum.addresses import Holder
@@ -76,9 +76,9 @@ class Payments:
             outcome = await self._hand_over(order, payee, named, kept.append)
         except OutcomeUnknown as unknown:
             if not kept:  # it was made before, and still waits
-                raise RpcError(REFUSED, f"{unknown.sentence} {unknown.hint}") from None
+                raise RpcError(REFUSED, f"{unknown.message} {unknown.hint}") from None
             outcome = None  # it may settle: whoever asks for the receipt goes on
-        except (NotTaken, Denied):
+        except (NotAccepted, Denied):
             if nonce is None and kept:
                 self._refused[wish] = kept[-1].reference.id
                 if len(self._refused) > SENT_MAX:

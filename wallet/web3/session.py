@@ -27,14 +27,14 @@ from tallystick.wallet.argument_checks import account_from
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import (
     Denied,
+    NotAccepted,
     NotFound,
-    NotTaken,
     Unreachable,
     Untrusted,
     WalletError,
 )
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.endpoints import PATIENCE, Patience
+from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.web3.address_owners import Owners
 from tallystick.wallet.web3.books_rpc import EthereumBooks
@@ -69,7 +69,7 @@ class Session:
         signer: object,
         token: str | AppToken | None,
         account: str | bytes | None,
-        patience: Patience = PATIENCE,
+        patience: Timeouts = PATIENCE,
     ) -> None:
         """Reads the files and opens no connection."""
         key = None if signer is None else signer_from(signer)
@@ -117,9 +117,9 @@ class Session:
         except RpcError as error:
             return answer_to(request.id, error)
         except Unreachable as error:
-            raise ConnectionError(error.sentence) from error
+            raise ConnectionError(error.message) from error
         except WalletError as error:
-            return answer_to(request.id, RpcError(REFUSED, error.sentence))
+            return answer_to(request.id, RpcError(REFUSED, error.message))
         return answer_to(request.id, result)
 
     async def learn_assets(self, needed: bool) -> None:
@@ -285,7 +285,7 @@ class Session:
             found = await self._wallet.balance(account)
             if found.height < least:
                 found = await self._wallet.balance(account, confirmed=True)
-        except (RpcError, Denied, NotFound, NotTaken, Unreachable):
+        except (RpcError, Denied, NotFound, NotAccepted, Unreachable):
             return None
         return found.minor.get(asset, 0) if found.height >= least else None
 

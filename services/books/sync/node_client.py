@@ -21,7 +21,7 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Patience, Silent
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.response_checks import Checker
@@ -30,7 +30,7 @@ ANSWER_S: Final = 15.0
 """What a node may take beyond the time that it was to wait: its largest answers, over a slow line."""
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
-_PATIENCE: Final = Patience(answer_s=ANSWER_S)
+_PATIENCE: Final = Timeouts(answer_s=ANSWER_S)
 _given = msgspec.msgpack.Decoder(GivenRun).decode
 
 

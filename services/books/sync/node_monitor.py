@@ -17,13 +17,13 @@ from tallystick.services.books.sync.node_client import chosen, read_token
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.reads.node_reader import NodeStatus, Reader
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.endpoints import Endpoints, Patience
+from tallystick.wallet.transport.endpoints import Endpoints, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.response_checks import Checker
 
 EVERY_S: Final = 5.0
-_PATIENCE: Final = Patience(connect_s=2.0, answer_s=3.0)
+_PATIENCE: Final = Timeouts(connect_s=2.0, answer_s=3.0)
 
 log = structlog.get_logger("tallystick.books")
 

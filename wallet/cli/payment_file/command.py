@@ -52,7 +52,7 @@ from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
 from tallystick.wallet.core.retry_ids import sent_as
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.transport.network_file import read_bounded
 
 if TYPE_CHECKING:
@@ -220,7 +220,7 @@ async def _submit(
     for n, line in enumerate(lines):
         if n not in before and 0 < line.settle_by_ms < now_ms:
             sentence = "not sent: settle_by has passed"
-            course.ended[n] = NotTaken(RejectReason.SETTLE_BY_PASSED, sentence)
+            course.ended[n] = NotAccepted(RejectReason.SETTLE_BY_PASSED, sentence)
     valid_for_ms = None if desk.job.valid_for_s is None else desk.job.valid_for_s * 1_000
     left = [n for n in range(len(lines)) if n not in course.ended]
     draft = holdable_payment_of if desk.job.may_wait else transfer_of

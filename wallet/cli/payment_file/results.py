@@ -33,7 +33,7 @@ from tallystick.wallet.core.payment_file import Line, PaymentFile
 from tallystick.wallet.core.payment_table import tables_in
 from tallystick.wallet.core.retry_ids import sent_as
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import BadFile, NotTaken, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.tabular.rows import bare
 from tallystick.wallet.tabular.spreadsheet_writer import Cell, guarded, unguarded, workbook_of
 from tallystick.wallet.tabular.xlsx_reader import ZIP
@@ -86,7 +86,7 @@ def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
             "unknown"
             if isinstance(end, OutcomeUnknown)
             else "refused"
-            if isinstance(end, NotTaken)
+            if isinstance(end, NotAccepted)
             else "error"
         )
         return row | {"outcome": outcome, "reason": end.code, "detail": end.sentence}
