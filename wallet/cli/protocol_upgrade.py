@@ -107,7 +107,7 @@ def raise_(level: Level, given: Given = None, *, sender: Sending) -> None:
     """Raise the network's level, from the next block on and for good. The governor's root account signs.
 
     Asks the members' nodes first whether they are ready. If too few are, it names them, sends nothing and ends with 1.
-    Until its end is known, the signed raise lies in a file raise-….json here: see "While it is being raised" in docs/operations/upgrade.md.
+    Until its end is known, the signed raise lies in a file raise-….json here: see "Recover from an interrupted protocol upgrade" in docs/operations/upgrade.md.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":

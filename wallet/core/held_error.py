@@ -7,7 +7,7 @@ from tallystick.wallet.errors import OutcomeUnknown
 class Held(OutcomeUnknown):
     """The payment is held for manual review, with its funds reserved. Do not pay it again."""
 
-    hint = "Do not pay again. Repeat the call, or use `wallet.end_of`, to get the final outcome."
+    hint = "Do not pay again. Repeat the call, or use `wallet.wait_for_outcome`, to get the final outcome."
 
     outcome: Interim
     """The verified interim outcome."""
