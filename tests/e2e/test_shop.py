@@ -137,7 +137,7 @@ def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
         with ThreadPoolExecutor(1) as customer:  # Playwright has an event loop in this thread
             assert customer.submit(pay, network, link).result()
         until("Pay nothing more", "is paid", order)
-        until("Send it back", "is refunded", order)
+        until("Return the order", "is refunded", order)
         browser.close()
         assert deaths.count(9) > 5
     with network.blocking_wallet("bank-a") as wallet:

@@ -1,4 +1,4 @@
-"""The page for apps: its files, written beside each other as they stand there, are a shop that gets paid and its passing test."""
+"""Runs the examples of the SDK guides: together they form a shop and its passing tests."""
 
 import os
 import re
@@ -12,10 +12,11 @@ from tallystick import testing
 
 ROOT = Path(__file__).resolve().parents[3]
 BLOCK = re.compile(r"```python\n# (?P<name>\w+\.py)[^\n]*\n(?P<code>.*?)```", re.DOTALL)
+GUIDES = ("accept-payments.md", "send-payments.md", "test-your-app.md")
 
 
 def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
-    page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
+    page = "".join((ROOT / "docs/guides" / name).read_text("utf-8") for name in GUIDES)
     files = {found["name"]: found["code"] for found in BLOCK.finditer(page)}
     assert len(files) == page.count("```python"), "every example names its file"
     for name, code in files.items():

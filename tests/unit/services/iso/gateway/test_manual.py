@@ -25,7 +25,7 @@ def test_the_example_is_a_configuration(tmp_path):
 
 
 def test_every_setting_stands_in_the_table():
-    table = PAGE.partition("## Settings")[2].partition("## Watch it")[0]
+    table = PAGE.partition("## Settings")[2].partition("## Monitoring")[0]
     named = {name for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}  # fmt: skip
     told = set(re.findall(r"`(\w+)`", table))
     known = {field.name for field in fields(IsoConfig)}
