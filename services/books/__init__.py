@@ -1,1 +1,4 @@
-"""The books: history, statements, streams and pages, made from certified blocks by a process of its own beside any node."""
+"""The books service: an indexer that builds history, statements, streams and web pages from blocks.
+
+It runs as a separate process and can read certified blocks from any node.
+"""

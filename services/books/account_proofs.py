@@ -1,7 +1,8 @@
-"""Proofs of accounts as they were, which the books keep for those accounts that want it.
+"""Stores historical state proofs for the accounts that have opted in.
 
-A node proves the newest state only, and two neighbouring proofs in a statement are 24 hours apart at most. So the follower asks for one every
-`PROOF_EVERY_MS`. Not here: statements (`services.books.statement_proofs`), who asks the nodes (`services.books.sync`).
+A node can prove only the latest state, and consecutive proofs in a statement must be at most 24
+hours apart. The follower therefore fetches a proof every `PROOF_EVERY_MS`. Fetching proofs and
+building statements are in other modules.
 """
 
 import zlib
@@ -18,11 +19,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.tables import LASTING, Number
 
 PROOF_EVERY_MS: Final = 12 * 3_600_000
-"""Half of what may lie between two, so that one may be missed."""
+"""Half of the maximum gap between two proofs, so that one can be missed."""
 DUE_MAX: Final = 100
-"""Accounts named at once."""
+"""Maximum number of accounts that `due` returns per call."""
 WANTING_MAX: Final = 10_000
-"""Accounts that proofs are kept of: each takes about 4 MB a year."""
+"""Maximum number of accounts for which proofs are stored. Each takes about 4 MB a year."""
 ACCOUNT_PROOFS: Final = Table(
     "account_proofs",
     LASTING,
@@ -31,26 +32,34 @@ ACCOUNT_PROOFS: Final = Table(
     Column("time_ms", Number, nullable=False),
     Column("data", LargeBinary),
 )
-"""Compressed `ProvenRecord`s of accounts. The row of height 0 holds none: it says that the account wants them."""
+"""Compressed account proofs (`ProvenRecord`). A row at height 0 has no proof and marks the
+opt-in.
+"""
 
 RECORD: Final = Codec(ProvenRecord, bounds.RECEIPT_BYTES_MAX)
 
 
 def want_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
-    """From now on proofs of this account are kept. `Refused(QUOTA_SPENT)` if they are of too many others already."""
+    """Start collecting proofs for this account.
+
+    Raises `Refused(QUOTA_SPENT)` if the maximum number of accounts has been reached.
+    """
     table = ACCOUNT_PROOFS.c
     wanting = list(connection.scalars(select(table.account).where(table.height == 0)))
     if account in wanting:
         return
     if len(wanting) >= WANTING_MAX:
         raise Refused(
-            RejectReason.QUOTA_SPENT, f"Proofs are kept of {WANTING_MAX} accounts already."
+            RejectReason.QUOTA_SPENT,
+            f"Proofs are already collected for the maximum of {WANTING_MAX} accounts.",
         )
     connection.execute(insert(ACCOUNT_PROOFS).values(account=account, height=0, time_ms=now_ms))
 
 
 def due(connection: Connection, now_ms: int) -> list[bytes]:
-    """Accounts that want proofs and whose newest one is `PROOF_EVERY_MS` old, the oldest first."""
+    """Return the opted-in accounts whose latest proof is at least `PROOF_EVERY_MS` old, oldest
+    first.
+    """
     proofs = ACCOUNT_PROOFS.c
     wanting = select(proofs.account).where(proofs.height == 0).subquery()
     newest = ACCOUNT_PROOFS.alias()
@@ -70,7 +79,9 @@ def due(connection: Connection, now_ms: int) -> list[bytes]:
 
 
 def keep_proof(connection: Connection, record: ProvenRecord) -> None:
-    """Keep a proof that was checked. One of the same block stays as it is."""
+    """Store a verified account proof. Do nothing if one already exists for this account and
+    height.
+    """
     account, header = record.key.removeprefix(ACCOUNT_KEY), record.block.header
     table = ACCOUNT_PROOFS.c
     here = table.account == account, table.height == header.height

@@ -1,7 +1,7 @@
-"""The records that a user has written: payee entries, verdicts and notes.
+"""Tracks the records that a user has written: payee entries, fraud dispositions and notes.
 
-These records are about customers, so erasing their author removes only the attribution. See
-`services.personal_data.authors` for the pseudonyms.
+These records are about customers, so erasing their author removes only the attribution. Authors are
+stored as pseudonyms.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ _COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
 
 
 def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
-    """Replace the authors that earlier releases stored by name with pseudonyms."""
+    """Replace author names that earlier releases stored in plaintext with pseudonyms."""
     for column, _, _ in _COLUMNS:
         authors = connection.scalars(select(column).where(column != ERASED_AUTHOR).distinct())
         plain = [author for author in authors if not is_concealed(author)]

@@ -1,4 +1,4 @@
-"""Makes a folder for the books of a network: their TLS key, the token by which they read, and `books.toml`."""
+"""Creates the configuration folder of a books service, with its TLS key and `books.toml`."""
 
 import os
 from dataclasses import dataclass
@@ -11,23 +11,24 @@ from tallystick.network.wire.errors import OperationalError
 NAME: Final = "books"
 
 _FILE = """\
-# The books: history, statements, streams and pages. Paths are relative to this file; docs/guides/history-and-statements.md names every setting.
+# Configuration of the books service. Paths are relative to this file.
+# See docs/guides/history-and-statements.md for all settings.
 name = "{name}"
 network = "{network}"
-token = "{token}"               # scope read:all: by it the books read blocks from the nodes
+token = "{token}"               # used to read blocks from the nodes; needs scope read:all
 jwks = "{jwks}"
 tls_key = "keys/tls.key"
 tls_certificate = "keys/tls.crt"
 api_host = "{host}"
 api_port = {port}
 database = "sqlite:///books.sqlite"   # or postgresql://USER@HOST/NAME
-time_zone = "UTC"               # in which a day begins at midnight
+time_zone = "UTC"               # determines when each day starts
 """
 
 
 @dataclass(frozen=True, slots=True)
 class BooksPlan:
-    """Where they lie, what they read, where they listen."""
+    """Settings for a new books service: its folder, input files and listen address."""
 
     folder: Path
     network: Path
@@ -39,12 +40,16 @@ class BooksPlan:
 
 
 def found_books(plan: BooksPlan) -> dict[str, object]:
-    """Write the folder. Returns its entry under `books` in network.json, by which wallets find it."""
+    """Create the service's folder, and return the `books` entry for network.json that wallets
+    use.
+    """
     keys = plan.folder / "keys"
     keys.mkdir(parents=True, mode=0o700, exist_ok=True)
     for path in (plan.network, plan.token, plan.jwks):
         if any(each in str(path) for each in ('"', "\\", "\n")):
-            raise OperationalError(f"{path}: a path in books.toml has no quotes or backslashes")
+            raise OperationalError(
+                f"{path}: paths in books.toml must not contain quotes, backslashes or newlines"
+            )
     pin = make_identity(plan.name, keys / "tls.key", keys / "tls.crt", _hosts(plan.host))
     text = _FILE.format(
         name=plan.name,

@@ -1,4 +1,7 @@
-"""Certified blocks as the books take them in. Whoever holds a `Block` or a `CheckedRun` need not check anything about it again."""
+"""Verified blocks, as the books service consumes them.
+
+Code that receives a `Block` or a `CheckedRun` does not need to verify it again.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,23 +14,27 @@ from tallystick.network.wire.ids import Link
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Its parts fit each other, and a quorum of its epoch's members signed its link or a descendant's."""
+    """A verified block: its contents match its header, and a quorum signed it or one of its
+    descendants.
+    """
 
     header: Header
     result: Result
     link: Link
-    """The digest of header and result; the next block names it."""
+    """The block hash, which covers the header and the result. The next block refers to it."""
     bodies: tuple[bytes, ...]
-    """The raw transactions, in the order of the block."""
+    """The raw transactions, in block order."""
     outcomes: tuple[bytes, ...]
-    """The encoded `receipts.Outcome` of each, as the receipts tree has them."""
+    """The encoded `Outcome` of each transaction, as in the receipts tree."""
     findings: tuple[bytes, ...] = ()
-    """For each transaction the encoded `ShownFindings` that its outcome commits to, or nothing; empty where there are none."""
+    """The encoded `ShownFindings` that each outcome commits to. Empty where there are no
+    findings.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedRun:
-    """What may be kept."""
+    """A verified range of blocks that is ready to be stored."""
 
     data: bytes
     """The encoded `BlockRun`."""
@@ -36,12 +43,12 @@ class CheckedRun:
 
     @property
     def payments(self) -> int:
-        """Transactions of every kind."""
+        """The number of transactions of all kinds in the range."""
         return sum(len(block.bodies) for block in self.blocks)
 
 
 def blocks_of(run: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
-    """The blocks of a run that was checked; `links`: theirs, if they are known."""
+    """Return the blocks of a verified range. Pass `links` if the block hashes are already known."""
     found = links or [link_of(block.header, block.result) for block in run.blocks]
     return tuple(
         [

@@ -1,6 +1,6 @@
-"""What one process of the books needs to know: one frozen dataclass from one TOML file, `books.toml`.
+"""Loads and validates the books service's configuration file, `books.toml`.
 
-Unknown fields are errors, and all faults are told at once. Paths are relative to the file.
+Unknown settings are errors, and all errors are reported together. Paths are relative to the file.
 """
 
 import tomllib
@@ -23,64 +23,90 @@ _LEVELS: Final = ("debug", "info", "warning", "error")
 
 @dataclass(frozen=True, slots=True)
 class BooksConfig:
-    """See the module."""
+    """The settings in `books.toml`."""
 
     network: Path
-    """network.json: which nodes there are, and the genesis document that everything is checked against."""
+    """Path of network.json, which lists the nodes and has the genesis document used for
+    verification.
+    """
     token: Path
-    """File with a token of scope read:all, by which the books read blocks from nodes."""
+    """File with an access token (scope read:all) that the service uses to read blocks from
+    nodes.
+    """
     tls_key: Path
-    """PEM; of the books alone, 0600."""
+    """The service's own TLS private key, in PEM format, with mode 0600."""
     tls_certificate: Path
-    """PEM."""
+    """The service's TLS certificate, in PEM format."""
 
     name: str = "books"
-    """For people; in logs and status."""
+    """Display name, used in logs and status responses."""
     database: str = "sqlite:///books.sqlite"
-    """`sqlite:///FILE`, relative to this file, or `postgresql://USER@HOST/NAME`. Passwords stand in PostgreSQL's own ~/.pgpass."""
+    """`sqlite:///FILE` (relative to this file) or `postgresql://USER@HOST/NAME`. Put passwords in
+    ~/.pgpass.
+    """
     people_keys: str = ""
-    """Where the keys lie that seal what is about people: `sqlite:///FILE`, relative to this file, or `postgresql://USER@HOST/NAME`. Empty:
-    people-keys.sqlite beside a SQLite `database`, and in a PostgreSQL one itself, whose copies then hold keys as well."""
+    """Database for the keys that encrypt personal data, as a URL like `database`.
+
+    If empty, SQLite uses people-keys.sqlite next to `database`. PostgreSQL uses `database` itself,
+    so its backups then contain the keys too.
+    """
     keep_years: int = 5
-    """How long the law wants records about people kept after the last of them: 5 by the EU's rules on money laundering, 10 under OFAC."""
+    """Retention period in years after a person's last record: 5 under EU AML rules, 10 under
+    OFAC.
+    """
     replica: str = ""
-    """PostgreSQL only: where reads go; empty: to `database`."""
+    """URL of a PostgreSQL read replica. If empty, reads go to `database`."""
     cache: str = ""
-    """`redis://HOST:PORT/DB?password_file=FILE` or `rediss://…`: a Redis in which several servers share what they remember;
-    empty: none."""
+    """Redis cache shared by several servers: `redis://HOST:PORT/DB?password_file=FILE` or
+    `rediss://…`.
+
+    If empty, there is no shared cache.
+    """
     cache_mb: int = 32
-    """Megabytes of answers that this process remembers by itself, some 4,000 pages; 0: none."""
+    """Size of the in-process query cache in megabytes. The default holds about 4,000 pages; 0
+    disables it.
+    """
     requests_per_s: int = 500
-    """Requests of one principal per second: a page costs one or two milliseconds, so a busy client leaves room for others."""
+    """Rate limit per principal. A page takes 1 to 2 ms, so one busy client leaves capacity for
+    others.
+    """
     bank_requests_per_s: int = 0
-    """Requests of all principals of one bank per second, at any route; 0: no limit beside that of each principal."""
+    """Rate limit for all principals of one bank, across all routes. 0 disables it."""
     route_requests_per_s: str = ""
-    """The same for single routes, as in `statement=5, history=100`."""
+    """Per-bank rate limits for individual routes, such as `statement=5, history=100`."""
     limits_store: str = ""
-    """`redis://…` or `rediss://…`: the Redis through which several gateways share these quotas; empty: each counts by itself."""
+    """Redis URL through which several servers share rate limits. If empty, each counts
+    separately.
+    """
     jwks: Path | None = None
-    """Public keys of the token issuer: whoever may ask a node may ask the books."""
+    """The identity provider's public keys. The service accepts the same tokens as a node."""
     issuers: Path | None = None
-    """Token issuers that are asked for their keys, as for a node; people may sign in with them. It or `jwks` is there."""
+    """Identity providers whose keys are fetched, as for a node. Users can also sign in through
+    them.
+
+    Either this or `jwks` is required.
+    """
     principals: Path | None = None
-    """Clients that are known by a certificate, as for a node."""
+    """Clients that authenticate with a TLS certificate, as for a node."""
     follow: tuple[str, ...] = ()
-    """Names of the nodes whose blocks are read, in this order; empty: all of network.json."""
+    """Names of the nodes to read blocks from, in order of preference. If empty, all in
+    network.json.
+    """
     api_host: str = "127.0.0.1"
-    """Address to listen on. Loopback until an operator says otherwise."""
+    """Address to listen on. Defaults to loopback."""
     api_port: int = 7690
-    """TCP port of the pages and the interface."""
+    """TCP port of the API and the web pages."""
     time_zone: str = "UTC"
-    """In which a day begins at midnight: the network's own, as in Europe/Zurich."""
+    """The network's time zone, such as Europe/Zurich. It determines when each day starts."""
     webhooks: tuple[str, ...] = ()
-    """Hosts that webhooks may go to, each `HOST` or `HOST:PORT`; empty: none."""
+    """Allowlist of webhook hosts, each `HOST` or `HOST:PORT`. If empty, no webhooks are allowed."""
     metrics_open: bool = False
-    """Metrics without a token for whoever asks from this machine."""
+    """Serve metrics without authentication to clients on this machine."""
     log_level: LogLevel = "info"
 
 
 def load_config(path: Path) -> BooksConfig:
-    """The configuration in a file; `OperationalError` names every fault of it."""
+    """Load and validate a configuration file. Raises `OperationalError` listing every problem."""
     found, faults = _read(document_in(path), path.parent)
     if faults:
         raise OperationalError(f"{path}: " + "; ".join(faults))
@@ -88,7 +114,9 @@ def load_config(path: Path) -> BooksConfig:
 
 
 def document_in(path: Path) -> dict[str, Any]:
-    """What a TOML file says. `OperationalError` if it cannot be read, or is too large for a configuration."""
+    """Read and parse a TOML file. Raises `OperationalError` if it is unreadable, invalid or too
+    large.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(BYTES_MAX + 1)
@@ -98,13 +126,13 @@ def document_in(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except ValueError as error:
-        raise OperationalError(f"{path} is not TOML: {describe_toml_error(error)}") from None
+        raise OperationalError(f"{path} is not valid TOML: {describe_toml_error(error)}") from None
 
 
 def _read(document: dict[str, Any], folder: Path) -> tuple[dict[str, Any], list[str]]:
-    """What the file says, ready for the dataclass, and what is wrong with it."""
+    """Convert a parsed TOML document into `BooksConfig` arguments. Also return any errors."""
     known = {field.name: field for field in fields(BooksConfig)}
-    faults = [f"there is no setting {name!r}" for name in sorted(set(document) - set(known))]
+    faults = [f"unknown setting {name!r}" for name in sorted(set(document) - set(known))]
     found: dict[str, Any] = {}
     for name, field in known.items():
         if name not in document:
@@ -112,14 +140,14 @@ def _read(document: dict[str, Any], folder: Path) -> tuple[dict[str, Any], list[
                 faults.append(f"{name} is missing")
             continue
         value, kind = document[name], str(field.type)
-        wanted = _WANTED.get(kind, (str, "text"))
+        wanted = _WANTED.get(kind, (str, "a string"))
         if not isinstance(value, wanted[0]) or (wanted[0] is int and isinstance(value, bool)):
-            faults.append(f"{name} is {value!r}, not {wanted[1]}")
+            faults.append(f"{name} must be {wanted[1]}, not {value!r}")
         elif "Path" in kind:
             found[name] = folder / str(value)
         elif isinstance(value, list):
             if not all(isinstance(each, str) for each in value):
-                faults.append(f"{name} holds something that is not text")
+                faults.append(f"{name} must contain only strings")
             found[name] = tuple(value)
         else:
             found[name] = value
@@ -128,20 +156,20 @@ def _read(document: dict[str, Any], folder: Path) -> tuple[dict[str, Any], list[
 
 
 _WANTED: Final[dict[str, tuple[type, str]]] = {
-    str(int): (int, "a number"),
+    str(int): (int, "an integer"),
     str(bool): (bool, "true or false"),
-    str(tuple[str, ...]): (list, "a list of texts"),
+    str(tuple[str, ...]): (list, "a list of strings"),
 }
 
 
 def _wrong(found: dict[str, Any]) -> list[str]:
     faults = []
     if "jwks" not in found and "issuers" not in found:
-        faults.append("jwks is missing, and issuers too: nobody could ask")
+        faults.append("either jwks or issuers must be set, so that clients can authenticate")
     if not 0 <= found.get("api_port", 0) <= 65_535:
-        faults.append(f"api_port is {found['api_port']}, not within 0 to 65535")
+        faults.append(f"api_port must be between 0 and 65535, not {found['api_port']}")
     if found.get("log_level", "info") not in _LEVELS:
-        faults.append(f"log_level is {found['log_level']!r}, not one of {', '.join(_LEVELS)}")
+        faults.append(f"log_level must be one of {', '.join(_LEVELS)}, not {found['log_level']!r}")
     for name, lowest, highest in (
         ("cache_mb", 0, CACHE_MB_MAX),
         ("keep_years", 0, KEEP_YEARS_MAX),
@@ -149,7 +177,7 @@ def _wrong(found: dict[str, Any]) -> list[str]:
         ("bank_requests_per_s", 0, PER_S_MAX),
     ):
         if not lowest <= found.get(name, lowest) <= highest:
-            faults.append(f"{name} is {found[name]}, not within {lowest} to {highest}")
+            faults.append(f"{name} must be between {lowest} and {highest}, not {found[name]}")
     for name in ("cache", "limits_store"):
         try:
             if found.get(name):
@@ -168,7 +196,7 @@ def _wrong(found: dict[str, Any]) -> list[str]:
 
 
 def database_url(config: BooksConfig, folder: Path) -> str:
-    """The URL of the database, a SQLite file's path relative to `folder` made whole."""
+    """Return the database URL, resolving a relative SQLite path against `folder`."""
     file = config.database.removeprefix("sqlite:///")
     if file == config.database:
         return config.database

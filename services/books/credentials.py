@@ -1,4 +1,4 @@
-"""Who may speak to a server of the books, as its configuration says: the same people as at a node."""
+"""Sets up client authentication for the books service, which accepts the same clients as a node."""
 
 import time
 from pathlib import Path
@@ -12,7 +12,11 @@ from tallystick.services.books.config import BooksConfig
 def credentials_of(
     config: BooksConfig, source: Path, chain: int, registry: CollectorRegistry
 ) -> Credentials:
-    """Read the files that `source`, the configuration's file, names. `OperationalError` says which cannot be used. `chain`: whom tokens are for."""
+    """Load the authentication files named in the configuration at `source`.
+
+    `chain` is the audience that tokens must have. Raises `OperationalError` naming any file that
+    cannot be used.
+    """
     return Credentials(
         config.jwks,
         config.principals,

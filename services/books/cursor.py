@@ -1,6 +1,7 @@
-"""Where something stands on the ledger: a height and an index. A place is a cursor of a page and the position in a stream, for ever.
+"""Ledger positions: a block height and an index within the block.
 
-In the tables it is one number, so that places are compared in the order in which money moved.
+A position never changes, so it also serves as the cursor for paging and for resuming a stream. The
+tables store it as one integer, which sorts in execution order.
 """
 
 import re
@@ -11,53 +12,54 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 INDEX_BITS: Final = 20
-"""A block has far fewer than 2**20 outcomes."""
+"""Bits reserved for the index. A block has far fewer than 2**20 outcomes."""
 HEIGHT_MAX: Final = 2 ** (63 - INDEX_BITS) - 1
 
 INDEX_MAX: Final = 2**INDEX_BITS - 1
-"""The place with this index stands behind everything that its block did."""
+"""A position with this index sorts after every outcome in its block."""
 
 _TEXT = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Place:
-    """One outcome's place; index -1 is the place before the first one of its block."""
+    """The ledger position of one outcome. Index -1 sorts before the block's first outcome."""
 
     height: int
     index: int
 
     @property
     def position(self) -> int:
-        """The one number that stands in the tables."""
+        """The position as the single integer stored in the tables."""
         return (self.height << INDEX_BITS) + self.index
 
     def __str__(self) -> str:
-        """What clients see and send back: `48210-17`."""
+        """Format the position as clients see it, such as `48210-17`."""
         return f"{self.height}-{self.index}"
 
 
 def place_at(position: int) -> Place:
-    """The place of a number in the tables."""
+    """Convert an integer position from the tables into a height and an index."""
     return Place(position >> INDEX_BITS, position & ((1 << INDEX_BITS) - 1))
 
 
 def place_from(text: str) -> Place:
-    """The place that a client sent, or `Refused(BAD_REQUEST)`."""
+    """Parse a position sent by a client. Raises `Refused(BAD_REQUEST)` if it is malformed."""
     found = _TEXT.fullmatch(text)
     height, index = (int(found[1]), int(found[2])) if found else (HEIGHT_MAX + 1, 0)
     if height > HEIGHT_MAX or index >> INDEX_BITS:
         raise Refused(
-            RejectReason.BAD_REQUEST, "A place is a height and an index, such as 48210-17."
+            RejectReason.BAD_REQUEST,
+            "Invalid position. Use a block height and an index, such as 48210-17.",
         )
     return Place(height, index)
 
 
 def first_of(height: int) -> int:
-    """The lowest position of a block."""
+    """Return the lowest position in a block."""
     return height << INDEX_BITS
 
 
 def last_of(height: int) -> int:
-    """The highest position of a block: everything that it changed stands at or below it."""
+    """Return the highest possible position in a block."""
     return ((height + 1) << INDEX_BITS) - 1

@@ -1,10 +1,12 @@
-"""One database behind one port: a SQLite file, or PostgreSQL by a URL. Work is a plain function that gets a connection and runs in
-one transaction; the same functions serve both.
+"""A common interface to SQLite and PostgreSQL.
+
+A unit of work is a plain function that takes a connection and runs in one transaction. The same
+functions work with both databases:
 
     rows = await database.read(history, account, 50)
 
-Decided here: how transactions begin (one snapshot for a read, one writer at a time), pools, where the work runs, what survives a power
-cut. Not here: any statement, nor the words for what the world does to a database (`database_faults`).
+This module handles transaction isolation (one snapshot per read, one writer at a time), connection
+pools, threads and durability. Queries and the wording of database errors are in other modules.
 """
 
 import asyncio
@@ -45,82 +47,101 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 READERS: Final = 4
-"""Reads at once; more wait."""
+"""Maximum number of concurrent reads. Further reads wait."""
 BUSY_MS: Final = 10_000
-"""How long one writer waits for another, and a read for a connection."""
+"""How long a writer waits for another writer, and a read waits for a connection."""
 CACHE_KB: Final = 64 * 1024
-"""Pages that SQLite's writer keeps in memory: ids and accounts come in no order."""
+"""Page cache size of the SQLite writer. It is large because ids and accounts arrive in random
+order.
+"""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of SQLite's write-ahead log, after which the writer waits for a moment without readers, to begin it anew."""
+"""Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000
-"""How long that moment may take to come. Somebody's long query is not waited for: the log grows until it ends."""
+"""How long the writer waits for readers. The log keeps growing until a longer query ends."""
 SWEPT: Final = 1
-"""SQLite's `user_version` of a file that holds no deleted plain texts."""
+"""SQLite `user_version` that marks a file as free of deleted plaintext."""
 SWEEP_TOLD: Final = 100_000_000
-"""Bytes from which on the log says how long it took."""
+"""File size in bytes above which the duration of the sweep is logged."""
 IDLE_MS: Final = 60_000
-"""After which PostgreSQL ends a transaction whose process has stopped."""
+"""Idle time after which PostgreSQL aborts the transaction of a stalled process."""
 OVERLAPS_MAX: Final = 8
-"""Attempts at one addition while others add the same."""
+"""Maximum number of attempts at a durable write that conflicts with concurrent writes."""
 OWN_S: Final = 1.0
-"""So long after somebody has added something, reads go to the primary: he looks for it at once, and a replica may not have it yet."""
+"""How long reads go to the primary after a user's write, which a replica may not have yet."""
 RENEW_S: Final = 30
-"""Age of a connection that is made anew: a replica that has become the primary gives its readers back to the others."""
+"""Maximum age of a connection, so that readers move off a replica that has been promoted."""
 
 
 AGAIN_S: Final = 1.0
-"""Between two attempts to reach a server that was not up at the start."""
+"""Interval between connection attempts while the database is down at startup."""
 TELL_S: Final = 30.0
-"""Between two lines about it."""
+"""Interval between log messages while waiting for the database."""
 
 
-NOT_BEGUN: Final = "the books have not begun: start them with `tallystick books run`"
+NOT_BEGUN: Final = "the books database has not been initialized; run `tallystick books run` first"
 
 
 class Unreachable(OperationalError):
-    """The database's server does not answer now."""
+    """The database server is currently unreachable."""
 
 
 class Database(Protocol):
-    """Where the books are kept. `OperationalError` says in one sentence what is wrong with it; the next call tries again."""
+    """The database of the books service.
+
+    Failures raise `OperationalError` with a one-sentence message. The next call tries again.
+    """
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """`work(connection, …)` on one snapshot, which ends with it. It may run twice, when a replica fails."""
+        """Run `work(connection, …)` in a read-only snapshot. It may run twice if a replica
+        fails.
+        """
         ...
 
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """`work(connection, …)` in one transaction, kept when it returns and gone when it raises. For what follows from the ledger: a
-        power cut may take the last seconds of it, whole transactions, the newest first."""
+        """Run `work(connection, …)` in one transaction that commits on return and rolls back on
+        error.
+
+        Use this for data derived from the ledger: a power failure may lose the last few seconds of
+        transactions, each as a whole and the newest first.
+        """
         ...
 
     async def keep(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """`write` for what people have added and nobody can compute again: on the disk when it returns. It may run several times, when others
-        write the same at that moment."""
+        """Run `work` like `write`, but return only once the transaction is durable.
+
+        Use this for user data, which cannot be recomputed. `work` may run several times if it
+        conflicts with a concurrent write.
+        """
         ...
 
     async def sweep(self) -> None:
-        """Leave nothing of what earlier releases kept in plain texts and deleted. It is done once, and takes time only for a large file."""
+        """Purge deleted plaintext left by earlier releases. Runs once, and is slow only for a large
+        file.
+        """
         ...
 
     async def close(self) -> None: ...
 
 
 def open_database(url: str, replica: str = "", cache_kb: int = CACHE_KB) -> Database:
-    """The database of a URL: `sqlite:///books.sqlite` or `postgresql://user@host/name`, with the options that psql knows. `replica`:
-    PostgreSQL only, where reads go. `cache_kb`: SQLite only. `OperationalError` says what is wrong with the URL, never with its password."""
+    """Open the database at `sqlite:///FILE` or `postgresql://USER@HOST/NAME` (with psql's options).
+
+    `replica` is a PostgreSQL read replica. `cache_kb` applies only to SQLite. Raises
+    `OperationalError` for an invalid URL; the message never includes the password.
+    """
     if url.startswith("sqlite:///") and not replica:
         return SqliteDatabase(Path(url.removeprefix("sqlite:///")), cache_kb=cache_kb)
     if url.startswith("sqlite:///"):
-        raise OperationalError("`replica` is for PostgreSQL, and `database` names a SQLite file")
+        raise OperationalError("`replica` requires PostgreSQL, but `database` is a SQLite file")
     if url.startswith(_POSTGRES) and (replica or url).startswith(_POSTGRES):
         return PostgresDatabase(url, replica)
-    raise OperationalError("the database is sqlite:///FILE or postgresql://USER@HOST/NAME")
+    raise OperationalError("the database URL must be sqlite:///FILE or postgresql://USER@HOST/NAME")
 
 
 _POSTGRES: Final = ("postgresql://", "postgres://")
@@ -128,7 +149,10 @@ _POSTGRES: Final = ("postgresql://", "postgres://")
 
 @contextmanager
 def _worded(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None]:
-    """What the world does comes out as `OperationalError`, a text that no database of ours holds as `Refused`, what we did wrong as it is."""
+    """Translate database failures into `OperationalError`, and unstorable text into `Refused`.
+
+    Programming errors propagate unchanged.
+    """
     try:
         yield
     except Exception as error:
@@ -146,7 +170,10 @@ async def write_once_up(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """`database.write`, as soon as its server answers: after a machine's start it may come later than the books."""
+    """Call `database.write`, retrying until the server is reachable.
+
+    After a reboot, the database may start later than the books service.
+    """
     told_s = -math.inf
     while True:
         try:
@@ -154,17 +181,17 @@ async def write_once_up(
         except Unreachable as error:
             if time.monotonic() - told_s > TELL_S:
                 told_s = time.monotonic()
-                _log.warning("the books wait for their database", why=str(error))
+                _log.warning("waiting for the database", why=str(error))
             await asyncio.sleep(AGAIN_S)
 
 
 def restore_marker(path: Path) -> Path:
-    """Return the file that exists while the SQLite store at `path` is being restored."""
+    """Return the path of the marker file that exists while the SQLite store is being restored."""
     return Path(f"{path.resolve()}.restoring")
 
 
 class SqliteDatabase:
-    """One file. Reads run side by side in threads, writes one after the other."""
+    """A SQLite database. Reads run concurrently in threads, and writes are serialized."""
 
     def __init__(
         self,
@@ -176,8 +203,9 @@ class SqliteDatabase:
         kind = network_file_system(path, mounts)
         if kind is not None:
             raise OperationalError(
-                f"{path} lies on a network file system ({kind}), where SQLite's files get damaged. Name a folder on a disk of this"
-                f' machine, or use PostgreSQL: database = "postgresql://USER@HOST/NAME"'
+                f"{path} is on a network file system ({kind}), which can corrupt SQLite files. "
+                "Use a folder on a local disk, or use PostgreSQL: database = "
+                '"postgresql://USER@HOST/NAME"'
             )
         if restore_marker(path).exists():
             raise OperationalError(
@@ -186,7 +214,7 @@ class SqliteDatabase:
             )
         self.path = path
         self._is_there = False
-        """Somebody has written into the file."""
+        """Whether the database file exists and is not empty."""
         self._log_bytes_max = self._log_bytes_next = log_bytes_max
         self._reading = _sqlite(path, "BEGIN", ("query_only=ON",))
         self._writing = _sqlite(
@@ -201,9 +229,7 @@ class SqliteDatabase:
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         def run() -> T:
-            if (
-                not self._is_there
-            ):  # SQLite would make the file, and its owner might be the wrong user
+            if not self._is_there:  # SQLite would create the file, possibly with the wrong owner
                 self._is_there = self.path.exists() and self.path.stat().st_size > 0
                 if not self._is_there:
                     raise OperationalError(NOT_BEGUN)
@@ -235,8 +261,11 @@ class SqliteDatabase:
         return await asyncio.get_running_loop().run_in_executor(self._writer, run)
 
     def _bound_log(self, driver: Any) -> None:
-        """SQLite empties its log by itself between two reads. Where there always is one, the writer waits for a moment without; if none
-        comes, the next wait is due once the log has grown by as much again."""
+        """Truncate the write-ahead log if it has outgrown its limit.
+
+        SQLite resets the log only when no read is active, so the writer waits briefly for such a
+        gap. If none occurs, the next attempt is made after the log has grown by the limit again.
+        """
         log = self.path.with_name(self.path.name + "-wal")
         size = log.stat().st_size if log.exists() else 0
         if size <= self._log_bytes_max:
@@ -249,13 +278,15 @@ class SqliteDatabase:
         self._log_bytes_next = self._log_bytes_max + (size if in_use else 0)
         if in_use:
             _log.warning(
-                "somebody's query of the books' database lasts long: until it ends, this file grows",
+                "a long-running query is preventing truncation of the write-ahead log",
                 file=str(log),
                 megabytes=size // 1_000_000,
             )
 
     async def sweep(self) -> None:
-        """SQLite leaves deleted rows in its pages until these are used again. So the file is written anew, and its log begun anew."""
+        """Rewrite the file and truncate its log, because SQLite keeps deleted rows until pages are
+        reused.
+        """
 
         def run() -> None:
             with _worded(sqlite_error_message), self._writing.connect() as connection:
@@ -268,14 +299,19 @@ class SqliteDatabase:
                 driver.execute(f"PRAGMA user_version={SWEPT}")
                 if size > SWEEP_TOLD:
                     seconds = round(time.monotonic() - began_s)
-                    _log.info("the file was written anew, once", bytes=size, seconds=seconds)
+                    _log.info(
+                        "completed a one-time rewrite of the database file",
+                        bytes=size,
+                        seconds=seconds,
+                    )
 
         try:
             await asyncio.get_running_loop().run_in_executor(self._writer, run)
         except OperationalError as error:
             _log.warning(
-                "the file may still hold deleted texts of an earlier release; the next start tries again to write it anew, which takes as"
-                " much room once more",
+                "the database file may still contain deleted plaintext from an earlier "
+                "release; the rewrite will be retried at the next start and needs free space "
+                "equal to the file's size",
                 why=str(error),
             )
 
@@ -287,7 +323,9 @@ class SqliteDatabase:
 
 
 def _sqlite(path: Path, begin: str, pragmas: tuple[str, ...]) -> Engine:
-    """An engine whose transactions begin as we say, not when the driver thinks so."""
+    """Create a SQLite engine that starts transactions with `begin` instead of leaving it to the
+    driver.
+    """
     engine = create_engine(
         URL.create("sqlite", database=os.fspath(path)),
         connect_args={"timeout": BUSY_MS / 1000, "check_same_thread": False},
@@ -307,7 +345,7 @@ def _sqlite(path: Path, begin: str, pragmas: tuple[str, ...]) -> Engine:
 
 
 class PostgresDatabase:
-    """A server, and perhaps a replica of it for reads."""
+    """A PostgreSQL database with an optional read replica."""
 
     def __init__(self, primary: str, replica: str) -> None:
         self._writing = _postgres(
@@ -317,7 +355,7 @@ class PostgresDatabase:
         self._reading = [reading(replica, PREFER_STANDBY)] if replica else []
         self._reading.append(reading(primary, "read-write"))
         self._kept_s = -math.inf
-        """When somebody has last added something here."""
+        """Time of this process's last durable write."""
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
@@ -329,7 +367,8 @@ class PostgresDatabase:
                 try:
                     return await _run(engine, lambda connection: work(connection, *args, **kwargs))
                 except Exception as error:
-                    # It is down, or has cancelled a read that stood in the way of what it receives.
+                    # The server is down, or it cancelled the read because of a replication
+                    # conflict.
                     if not state_of(error).startswith(RETRYABLE_READ_STATES):
                         raise
             return await _run(last, lambda connection: work(connection, *args, **kwargs))
@@ -359,7 +398,7 @@ class PostgresDatabase:
         return done
 
     async def sweep(self) -> None:
-        """The server deletes a table's file with the table, so nothing is left to do."""
+        """Do nothing: PostgreSQL deletes a table's file when the table is dropped."""
 
     async def close(self) -> None:
         for engine in (self._writing, *self._reading):
@@ -374,8 +413,11 @@ async def _run(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
 def _postgres(
     url: str, wanted: str, settings: dict[str, str], isolation: Any, only_reads: bool = False
 ) -> AsyncEngine:
-    """A pool of connections that comes back by itself with its server, or with the one that takes its place. `wanted`: of several, which."""
-    options_of(url)  # whatever is wrong with them is said at the start
+    """Create a connection pool that reconnects after a server restart or failover.
+
+    `wanted` selects the kind of server if the URL lists several hosts.
+    """
+    options_of(url)  # report invalid options at startup
     own = {"application_name": "tallystick books", **settings}
     own["idle_in_transaction_session_timeout"] = str(IDLE_MS)
 

@@ -1,6 +1,6 @@
-"""The books on the event loop of whoever starts them, server and follower together: for tests of apps.
+"""Runs the books server and follower on the caller's event loop, for application tests.
 
-In production they are two processes (`processes`).
+In production they are separate processes.
 """
 
 import asyncio
@@ -24,12 +24,12 @@ from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.tables import GENERATIONS
 
 LAG_S_MAX: Final = 20.0
-"""Far more than books lag on a busy machine."""
+"""Maximum wait for a block to be indexed. Far longer than the lag on a busy machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunningBooks:
-    """What runs."""
+    """A books service running in this process: its server, database and background tasks."""
 
     server: BooksServer
     database: Database
@@ -38,11 +38,11 @@ class RunningBooks:
     stopping: asyncio.Event
 
     async def come_to(self, height: int) -> None:
-        """Return once they have this block, follow no more, or `LAG_S_MAX` are over."""
+        """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
         asked = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
         ends_s = time.monotonic() + LAG_S_MAX
         while not self.following.done() and time.monotonic() < ends_s:
-            with suppress(OperationalError):  # they have not begun
+            with suppress(OperationalError):  # the database is not initialized yet
                 if (await self.database.read(lambda db: db.scalar(asked)) or 0) >= height:
                     return
             await asyncio.sleep(AGAIN_S)
@@ -56,7 +56,7 @@ class RunningBooks:
 
 
 async def start_books(source: Path) -> RunningBooks:
-    """Start the books that `source`, a books.toml, describes."""
+    """Start the books service configured by the books.toml file at `source`."""
     config = load_config(source)
     database, stopping = open_books(config, source), asyncio.Event()
     server = await server_of(config, source, database)

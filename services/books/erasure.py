@@ -1,7 +1,7 @@
-"""What is known about somebody, whether the law allows to erase it, and erasing it.
+"""Collects the data stored about a person, checks whether it may legally be erased, and erases it.
 
-Rows go first and keys last, so an erasure that was cut short is finished by asking for it again. Not here: what each kind of record is
-(`services.personal_data.record_kinds`, `personal_records`), nor the commands.
+Rows are deleted first and keys last, so repeating an interrupted erasure completes it. The record
+kinds and the CLI commands are defined in other modules.
 """
 
 import asyncio
@@ -30,56 +30,63 @@ EVERYTHING: Final = Viewer("people", everything=True)
 
 @dataclass(frozen=True, slots=True)
 class KnownAccount:
-    """What the ledger says of one of his accounts."""
+    """The balances and latest payment of one of a data subject's accounts."""
 
     account: bytes
     balances: tuple[Balance, ...]
     last: Line | None
-    """His last payment."""
+    """The account's most recent payment."""
 
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """Everything about somebody."""
+    """All data stored about one data subject."""
 
     somebody: Somebody
     accounts: tuple[KnownAccount, ...]
     records: Mapping[str, Sequence[Record]]
-    """Kind of record → what there is of it."""
+    """The person's records, by kind."""
     hold: tuple[str, int] | None
-    """Why he may not be erased, and since when (ms)."""
+    """The reason and start time (ms) of the legal hold on the person, if there is one."""
     protected: int = 0
     """How many of the records are also about another person who is under a legal hold."""
 
     def last_ms(self) -> int | None:
-        """When something was known about him last."""
+        """Return the time of the person's most recent payment or record, or None if there is
+        none.
+        """
         times = [each.last.time_ms for each in self.accounts if each.last]
         times += [record.when_ms for records in self.records.values() for record in records]
         return max(times, default=None)
 
     def obstacles(self, keep_years: int, today: date) -> list[str]:
-        """Why he may not be erased today, as sentences; none: he may."""
+        """Return the reasons why the person cannot be erased today. An empty list means that they
+        can.
+        """
         found = []
         if self.hold is not None:
-            found.append(f"a legal hold keeps him: {self.hold[0]}")
+            found.append(f"a legal hold applies: {self.hold[0]}")
         if self.protected:
             found.append(_protected_message(self.protected))
         for each in self.accounts:
             held = [balance for balance in each.balances if balance.balance_minor]
             if held:
                 codes = ", ".join(balance.asset.code for balance in held)
-                found.append(f"account {each.account.hex()} still holds {codes}: he is a customer")
+                found.append(
+                    f"account {each.account.hex()} still holds {codes}, so the person is still a "
+                    "customer"
+                )
         last_ms = self.last_ms()
         if last_ms is not None and (until := kept_until(last_ms, keep_years)) > today:
             found.append(
-                f"the law wants records kept for {keep_years} years after the last one, so until {until}"
-                " (`keep_years` in books.toml)"
+                f"records must be retained until {until}, {keep_years} years after the most "
+                "recent one (`keep_years` in books.toml)"
             )
         return found
 
 
 async def known_about(books: Books, kinds: Sequence[Kind], person: PersonId) -> Known:
-    """Read everything about somebody, from one state of the books."""
+    """Read all data about a person from one consistent snapshot."""
     vault = books.keys
     somebody = Somebody(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
@@ -96,7 +103,7 @@ async def known_about(books: Books, kinds: Sequence[Kind], person: PersonId) -> 
 def count_protected(
     connection: Connection, vault: Vault, kinds: Sequence[Kind], somebody: Somebody
 ) -> int:
-    """Count the records that erasing a person would take from others under a legal hold."""
+    """Count the person's records that are shared with other people who are under a legal hold."""
     ids, marks = vault.all_held()
     held = Somebody(
         tuple(each for each in ids if each not in somebody.ids),
@@ -120,12 +127,13 @@ def _account(look: Look, account: bytes) -> KnownAccount:
     except Refused as refused:
         if refused.reason is not RejectReason.NOT_FOUND:
             raise
-        return KnownAccount(account, (), None)  # somebody named it, and the ledger does not know it
+        # the account was entered by a user but does not exist on the ledger
+        return KnownAccount(account, (), None)
     return KnownAccount(account, held, newest[0] if newest else None)
 
 
 async def payments_of(books: Books, account: bytes) -> list[Line]:
-    """All payments of an account, the oldest first."""
+    """Return all payments of an account, oldest first."""
     lines: list[Line] = []
     wanted: Wanted | None = Wanted(newest_first=False, limit=200)
     while wanted is not None:
@@ -175,7 +183,9 @@ async def erase(
 
 
 class ScrubFailed(OperationalError):
-    """An erasure is complete except for the remains of the keys in the key database's files."""
+    """The erasure succeeded, but traces of the deleted keys may remain in the key database's
+    files.
+    """
 
     def __init__(self, cause: OperationalError, keys: int, records: dict[str, int]) -> None:
         super().__init__(
@@ -188,7 +198,9 @@ class ScrubFailed(OperationalError):
 def delete_records(
     connection: Connection, kinds: Sequence[Kind], somebody: Somebody
 ) -> dict[str, int]:
-    """Delete a person's records and log that in the store. Return the count of each kind."""
+    """Delete a person's records and log the erasure in the store. Return the count for each
+    kind.
+    """
     gone = {kind.name: kind.erase(connection, somebody) for kind in kinds}
     log_erased(connection, somebody.ids)
     return gone
@@ -197,7 +209,10 @@ def delete_records(
 async def destroy_keys(
     books: Books, kinds: Sequence[Kind], ids: Sequence[PersonId], wait_s: float
 ) -> int:
-    """Discard stored reports, rotate the search secret and destroy keys. Return their number."""
+    """Discard stored reports, rotate the search secret and destroy the keys of these people.
+
+    Returns the number of keys destroyed.
+    """
     vault = books.keys
     if (anybody := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
         await books.database.keep(delete_records, kinds, Somebody((anybody,), ()))

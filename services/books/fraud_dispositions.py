@@ -1,4 +1,4 @@
-"""Takes a person's verdict on a noticed payment, for the pages and the interface alike: who may give one, and on what."""
+"""Authorizes and records dispositions of fraud alerts, for both the API and the web pages."""
 
 import asyncio
 
@@ -14,10 +14,10 @@ from tallystick.services.personal_data.authors import conceal
 
 
 def may_judge(viewer: Viewer, *, compliance: bool) -> bool:
-    """Return whether the caller may record verdicts, for a bank or for the supervisor.
+    """Return whether the caller may record fraud dispositions for a bank or for the supervisor.
 
-    `compliance` says whether their token has that scope. No read scope implies it, because models
-    are trained on verdicts.
+    `compliance` is whether their token has that scope. No read scope implies it, because models are
+    trained on dispositions.
     """
     return compliance and house_of(viewer) is not None
 
@@ -25,13 +25,17 @@ def may_judge(viewer: Viewer, *, compliance: bool) -> bool:
 async def give_verdict(
     books: Books, viewer: Viewer, place: Place, now_ms: int, *, is_fraud: bool, compliance: bool
 ) -> Verdict:
-    """Keep the verdict of the viewer's house, and return it. `Refused(FORBIDDEN)` without the right; `Refused(NOT_FOUND)` if there is no
-    notice that he may see."""
+    """Record and return a disposition on behalf of the viewer's institution.
+
+    Raises `Refused(FORBIDDEN)` if the viewer lacks permission, and `Refused(NOT_FOUND)` if the
+    payment has no fraud alert that they may see.
+    """
     house = house_of(viewer)
     if house is None or not may_judge(viewer, compliance=compliance):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "A verdict requires the scope compliance, together with read:own or read:all.",
+            "Recording a verdict requires the scope compliance, together with read:own or "
+            "read:all.",
         )
     notice = await books.ask(notice_at, viewer, place)
     author = viewer.name.partition(":")[2] or viewer.name

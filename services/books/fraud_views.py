@@ -1,4 +1,4 @@
-"""What the books answer about fraud scores, as plain values. What somebody may not see (`visibility`) is left out of them already."""
+"""Result types for fraud queries. They contain only what the viewer may see."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -7,12 +7,12 @@ from tallystick.services.books.store.fraud_tables import Health
 from tallystick.services.books.view_models import KnownPayment
 
 POINTS_PER_TENFOLD: Final = 2_500
-"""A score that is so many basis points higher is ten times as rare."""
+"""Increase in score, in basis points, that makes a payment ten times as rare."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Whether somebody found a payment to be fraud."""
+    """An officer's decision on whether a payment was fraudulent."""
 
     is_fraud: bool
     author: str
@@ -21,43 +21,45 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """What a model said of a payment, and what people say."""
+    """A fraud alert: a model's score for a payment, and the dispositions recorded for it."""
 
     payment: KnownPayment
-    """As it was ordered."""
+    """The payment as it was first ordered."""
     ended: KnownPayment | None
-    """Its final outcome, if it has waited and waits no more."""
+    """The final outcome, if the payment was held and the hold has ended."""
     score: int
-    """Basis points."""
+    """The fraud score, in basis points."""
     is_high: bool
-    """Whether it belongs on the list of work."""
+    """Whether the score is high enough for the review queue."""
     model: bytes
     reasons: tuple[str, ...]
-    """The strongest first."""
+    """Reasons for the score, most significant first."""
     verdict: Verdict | None
-    """The newest one of the viewer's own house."""
+    """The latest disposition by the viewer's own institution."""
     bank_verdict: Verdict | None
-    """For the supervisor: that of the payer's bank."""
+    """The latest disposition by the payer's bank. Set only for a supervisor."""
     earlier_verdicts: tuple[Verdict, ...] = ()
-    """The verdicts that `verdict` replaced, newest first."""
+    """The dispositions that `verdict` superseded, newest first."""
     earlier_bank_verdicts: tuple[Verdict, ...] = ()
-    """The verdicts that `bank_verdict` replaced, newest first."""
+    """The dispositions that `bank_verdict` superseded, newest first."""
 
     @property
     def one_in(self) -> int:
-        """Of how many ordinary payments one looks as odd, in two digits."""
+        """The rarity N, to two significant digits: one in N ordinary payments looks this
+        unusual.
+        """
         number = round(10 ** (self.score / POINTS_PER_TENFOLD))
         return int(round(number, 2 - len(str(number))))
 
 
 @dataclass(frozen=True, slots=True)
 class Scoring:
-    """How the fraud service goes."""
+    """The status of the fraud service."""
 
     health: Health
-    """What it said last."""
+    """The service's latest health report."""
     told_ms: int
     scored_ms: int
-    """Time of the block up to which every payment is scored."""
+    """Time of the block up to which all payments have been scored."""
     is_silent: bool
     is_behind: bool

@@ -1,4 +1,6 @@
-"""Joins what one server of the books is made of: who may speak, the books behind it, the interface, and its address."""
+"""Assembles the books service's HTTPS server from its authentication, database, API and web
+pages.
+"""
 
 import asyncio
 import time
@@ -50,16 +52,16 @@ from tallystick.wallet.transport.request_ids import request_id
 from tallystick.wallet.verification.payee_credentials import Remembered
 
 PAY_S: Final = 30.0
-"""How long a page waits for a payment's end."""
+"""How long a web page waits for a payment's final outcome."""
 KEYS_S: Final = 10.0
-"""How long a page waits for the nodes to name a bank's keys."""
+"""How long a web page waits for the nodes to return a bank's keys."""
 REVIEWERS_S: Final = 3.0
-"""How long a case page waits for the nodes to prove a bank's appointed reviewers."""
+"""How long the review page waits for the nodes to prove a bank's appointed reviewers."""
 
 
 @dataclass(slots=True)
 class BooksServer:
-    """The HTTPS server at its configured address. `port` is known once it has started."""
+    """The books service's HTTPS server. After `start`, `port` is the port that it listens on."""
 
     server: ApiServer
     vault: Vault
@@ -75,7 +77,10 @@ class BooksServer:
 
 
 async def server_of(config: BooksConfig, source: Path, database: Database) -> BooksServer:
-    """The server that `source`, the configuration's file, describes. `OperationalError` names the file that cannot be used."""
+    """Build the server from the configuration loaded from `source`.
+
+    Raises `OperationalError` naming any file that cannot be used.
+    """
     try:
         network = await asyncio.to_thread(NetworkFile.load, config.network)
     except BadFile as error:
@@ -127,30 +132,33 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
 
 @dataclass(frozen=True, slots=True)
 class Payments:
-    """Hands over what somebody has signed on our page, to whatever node answers."""
+    """Submits transactions that users sign in the web pages to any available node."""
 
     network: NetworkFile
     root_keys: Remembered = field(default_factory=dict)
 
     async def check_badge(self, badge: Badge, token: str) -> None:
-        """See `Paying`. What the nodes tell one visitor is remembered for all."""
+        """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
         async with Wallet(self.network, token=token) as wallet:
             wallet.badges.remembered = self.root_keys
             await wallet.badges.check(badge, KEYS_S)
 
     async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
-        """See `Paying`."""
+        """Return the accounts of the bank's appointed reviewers."""
         async with Wallet(self.network, token=token) as wallet, asyncio.timeout(REVIEWERS_S):
             record = await wallet.record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def send(self, signed: Signed, token: str) -> Outcome:
-        """Its outcome; that of the first payment under the same id, if it is the same payment."""
+        """Submit a signed transaction and return its outcome.
+
+        If the same payment was already sent with this id, return the original outcome.
+        """
         wallet = Wallet(self.network, None, signed.reference.account, token)
-        with request_id(current() or ""):  # nodes log it under the id that it has here
+        with request_id(current() or ""):  # so that nodes log the same request id
             async with wallet:
                 transaction = decode(signed.raw)
-                if isinstance(transaction, Transfer):  # these books may lag by more than two days
+                if isinstance(transaction, Transfer):  # this service may lag by more than two days
                     return await wallet.send_unless_paid(signed, PAY_S)
                 outcome = await wallet.send(signed, timeout_s=PAY_S)
                 return await wallet.first_outcome(transaction, outcome)

@@ -43,7 +43,7 @@ _log = structlog.get_logger("tallystick.books")
 
 @dataclass(frozen=True, slots=True)
 class Differences:
-    """Where a store and its key database disagree."""
+    """The inconsistencies between a store and its key database."""
 
     unfinished: frozenset[PersonId]
     """Erased ids whose records or keys still exist."""

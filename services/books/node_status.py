@@ -1,4 +1,4 @@
-"""How each node of the network is, as it said itself when the follower last asked: a row for each, for whoever asks the books."""
+"""Stores the status that each node reported when the follower last polled it."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -35,25 +35,30 @@ SENTENCE_MAX: Final = 512
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """One node. What it did not say this time is what it said last; None: it never answered."""
+    """A node's last known status.
+
+    Fields keep their previous values if the node did not respond, and are None if it never has.
+    """
 
     name: str
-    """In network.json."""
+    """The node's name in network.json."""
     node: int | None
-    """Its number."""
+    """The node's id."""
     answers: bool
-    """Whether it did when it was last asked."""
+    """Whether the node responded to the last poll."""
     height: int | None = None
-    """Of its last block."""
+    """Height of the node's latest block."""
     block_time_ms: int | None = None
     answered_ms: int | None = None
-    """When it last answered."""
+    """Time of the node's last response."""
     sentence: str = ""
-    """Why it does not answer now, or has halted; empty: it is well."""
+    """Why the node is unreachable or has halted. Empty if it is healthy."""
 
 
 def note_states(connection: Connection, found: Sequence[NodeState]) -> None:
-    """Write down a round of answers. Nodes that network.json has no more are forgotten."""
+    """Store the results of one polling round, and delete nodes that are no longer in
+    network.json.
+    """
     columns = _STATES.c
     known = set(connection.scalars(select(columns.name)))
     for state in found:
@@ -76,7 +81,7 @@ def note_states(connection: Connection, found: Sequence[NodeState]) -> None:
 
 
 def node_states(connection: Connection) -> tuple[NodeState, ...]:
-    """All of them, by name; none while nobody has followed."""
+    """Return the status of every node, sorted by name. Empty if the follower has never run."""
     if not inspect(connection).has_table(_STATES.name):
         return ()
     return tuple(NodeState(*row) for row in connection.execute(select(_STATES).order_by("name")))

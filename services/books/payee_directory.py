@@ -1,7 +1,8 @@
-"""A bank's directory of payees, joined with what the ledger knows: only accounts that exist are put in, and each is shown with its bank.
+"""Reads and updates a bank's payee directory, checked against the ledger.
 
-Whose directory somebody reads and changes follows from his token (`visibility`): a bank's people have their bank's. Customers and supervisors have
-none. Not here: what is kept (`services.personal_data.payee_directory`), and the scopes that a change needs (`api.payees`, `web.payees`).
+Only existing accounts can be added, and each is shown with its bank. The caller's token determines
+the directory: bank staff use their own bank's, and customers and supervisors have none. Storage is
+in the `personal_data` package. The API and web handlers check the scopes that a change requires.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -26,15 +27,15 @@ from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 MEANT_MAX: Final = 5
-"""Payees that are named where a text means several."""
+"""Maximum number of candidates returned when a text matches several payees."""
 
 _GATEWAY: Final = table("iso_gateway", column("bank"))
-"""The bank whose ISO 20022 gateway uses this store. `services.iso` owns the table."""
+"""The bank whose ISO 20022 gateway uses this store. The gateway owns the table."""
 
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """An entry of the directory, and whose account it leads to."""
+    """A directory entry, with the ledger account and bank that it points to."""
 
     entry: Entry
     party: Party
@@ -42,18 +43,22 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class Meant:
-    """Whom a text may mean."""
+    """The payees that match a search text."""
 
     payees: tuple[Known, ...]
-    """One for each account that it leads to, at most `MEANT_MAX`."""
+    """One payee per matching account, at most `MEANT_MAX`."""
     fault: str
-    """What is wrong with the text itself, if that can be seen."""
+    """Describes the problem if the text itself is malformed. Empty otherwise."""
 
 
 def bank_of(viewer: Viewer) -> int:
-    """The bank whose directory this is for him. `Refused(FORBIDDEN)` if he has none."""
+    """Return the bank whose directory the viewer uses. Raises `Refused(FORBIDDEN)` if there is
+    none.
+    """
     if viewer.everything or viewer.bank is None:
-        raise Refused(RejectReason.FORBIDDEN, "A directory of payees is for its own bank's people.")
+        raise Refused(
+            RejectReason.FORBIDDEN, "The payee directory is available only to the bank's own staff."
+        )
     return viewer.bank
 
 
@@ -67,7 +72,10 @@ def _has_gateway(connection: Connection, bank: int) -> bool:
 
 
 def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:
-    """The gateway pays without a review of the payee, so a change can redirect the bank's money."""
+    """Require the `gateway` scope if the bank's ISO 20022 gateway uses the directory.
+
+    The gateway pays without a review of the payee, so a change can redirect the bank's money.
+    """
     if not gateway_scope and _has_gateway(connection, bank):
         raise Refused(
             RejectReason.FORBIDDEN,
@@ -77,20 +85,20 @@ def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool)
 
 
 def vault_of(books: Books | Look) -> Vault:
-    return present(books.vault, "books that keep a directory have a vault")
+    return present(books.vault, "the payee directory requires a vault, but none is configured")
 
 
 def listed(
     look: Look, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
 ) -> list[Known]:
-    """The directory of his bank, see `payees.listed`."""
+    """Return one page of the payee directory of the viewer's bank."""
     bank, vault = bank_of(viewer), vault_of(look)
     found = payees.listed(look.connection, vault, bank, before=before, limit=limit, ended=ended)
     return _known(look, found)
 
 
 def meant(look: Look, viewer: Viewer, texts: Sequence[str]) -> list[Meant]:
-    """Whom each of these texts means: nobody, one payee, or several, among whom somebody has to choose."""
+    """Return the matching payees for each text. The user must choose if a text matches several."""
     readings = [reading_of(text) for text in texts]
     marks = {mark for reading in readings for mark in reading.marks}
     by_mark = payees.find(look.connection, vault_of(look), bank_of(viewer), marks)
@@ -108,13 +116,16 @@ def meant(look: Look, viewer: Viewer, texts: Sequence[str]) -> list[Meant]:
 
 
 def _to_choose(found: Sequence[Known]) -> tuple[Known, ...]:
-    """One for each account, and no more than somebody reads."""
+    """Return one payee per account, limited to `MEANT_MAX`."""
     return tuple({each.party.account: each for each in reversed(found)}.values())[:MEANT_MAX]
 
 
 def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
-    """The one payee whom a text means: an account, or a name, an IBAN or a number from his bank's directory. `Refused(BAD_FIELD)` with a
-    sentence if that is nobody, or not sure."""
+    """Resolve an account id, or a name, IBAN or number in the bank's directory, to exactly one
+    payee.
+
+    Raises `Refused(BAD_FIELD)` if the text matches no payee or several.
+    """
     has_directory = viewer.bank is not None and not viewer.everything
     try:
         account = parse_account(text)
@@ -126,10 +137,13 @@ def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
             return replace(found.payees[0].party, name=found.payees[0].entry.payee.name)
         if found.payees:
             several = (
-                f"{text!r} names several payees of your directory: write the account, or the IBAN."
+                f"{text!r} matches several payees in your directory. Enter the account id or "
+                "the IBAN instead."
             )
             raise Refused(RejectReason.BAD_FIELD, several) from None
-        why = found.fault or "is neither an account (40 hex digits) nor a payee of your directory"
+        why = (
+            found.fault or "is neither an account id (40 hex digits) nor a payee in your directory"
+        )
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} {why}.") from None
     party = people_of(look, [account]).get(account, Party(account, None, ""))
     return named(look, viewer, {0: party})[0]
@@ -145,8 +159,11 @@ async def put(
     check: bool = False,
     gateway_scope: bool = False,
 ) -> Added:
-    """Put payees into his bank's directory as somebody typed them, under `name`, `account`, `iban`, `bic` and `number`. All of them or, if
-    anything is wrong, none: see `payees.add`."""
+    """Validate payees and add them to the directory of the viewer's bank.
+
+    Each item has the keys `name`, `account`, `iban`, `bic` and `number`. If any item is invalid,
+    none is added.
+    """
     bank, vault = bank_of(viewer), vault_of(books)
     read, wrong = _read(typed)
     exists, shared = await books.ask(_standing, {payee.account for _, payee in read})
@@ -156,11 +173,15 @@ async def put(
                 Wrong(
                     place,
                     "account",
-                    "there is no such account on the ledger, unless it was opened a moment ago",
+                    "the account was not found on the ledger; if it was just opened, try "
+                    "again shortly",
                 )
             )
         elif payee.is_bank and payee.account not in shared:
-            sentence = "with a BIC alone, this is a bank, and the account is not a bank's own: add his IBAN or number"
+            sentence = (
+                "a payee with only a BIC must use a bank's root account; add the payee's IBAN or "
+                "account number"
+            )
             wrong.append(Wrong(place, "bic", sentence))
     if wrong:
         return Added(wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.WRONG_MAX])
@@ -179,7 +200,7 @@ async def put(
 async def remove(
     books: Books, viewer: Viewer, id_: bytes, now_ms: int, *, gateway_scope: bool = False
 ) -> None:
-    """End an entry of his bank's directory."""
+    """Deactivate an entry in the payee directory of the viewer's bank."""
     bank = bank_of(viewer)
 
     def work(connection: Connection) -> None:
@@ -191,7 +212,9 @@ async def remove(
 
 
 def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], list[Wrong]]:
-    """Those that can be payees with their places, and what is wrong with the others."""
+    """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
+    rest.
+    """
     found: list[tuple[int, Payee]] = []
     wrong: list[Wrong] = []
     for place, each in enumerate(typed):
@@ -210,7 +233,10 @@ def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], 
 
 
 def _standing(look: Look, named: Collection[bytes]) -> tuple[set[bytes], set[bytes]]:
-    """Which of these accounts exist, and which of them are a bank's own, where it is paid for all its customers."""
+    """Return the accounts that exist, and the subset that are banks' root accounts.
+
+    A bank's root account receives payments on behalf of all its customers.
+    """
     accounts = look.tables.accounts.c
     rows = [
         row

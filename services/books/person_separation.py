@@ -1,7 +1,7 @@
-"""Separates people who were merged by a wrong directory entry.
+"""Separates data subjects who were merged because of an incorrect payee directory entry.
 
-Every step can be repeated, and the group is split last, so an interrupted separation is completed
-by the next one. `services.personal_data.corrections` decides who is who.
+Every step is idempotent and the group is split last, so the next run completes an interrupted
+separation. The `personal_data` package decides which identifiers belong to whom.
 """
 
 import asyncio
@@ -21,11 +21,15 @@ from tallystick.services.personal_data.tables import linked
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 CORRECTION_MS_MAX: Final = 24 * 60 * 60 * 1000
-"""An entry of the same name that is added this soon after one has ended is its correction."""
+"""An entry with the same name, added within this time after another is removed, is its
+correction.
+"""
 
 
 async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonId) -> bool:
-    """Split a person if the directory has been corrected. Return whether anything changed."""
+    """Split a wrongly merged person according to directory corrections. Return whether anything
+    changed.
+    """
     somebody, entries = await _read(books, person)
     if len({name_mark(each.payee.name) for each in entries}) <= 1:
         return False
@@ -40,10 +44,10 @@ async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonI
 async def separate(
     books: Books, kinds: Sequence[Kind], person: PersonId, leaving: Collection[str]
 ) -> None:
-    """Make the marks `leaving` of a person a person of their own.
+    """Move the identifiers in `leaving` from a person to a new, separate person.
 
     Raises:
-        OperationalError: No identifier would remain, or a current entry joins the two sides.
+        OperationalError: No identifier would remain, or an active entry links the two people.
     """
     somebody, entries = await _read(books, person)
     staying = {mark for mark in somebody.marks if not mark.startswith(NAME)} - set(leaving)
@@ -54,8 +58,8 @@ async def separate(
         sides = [part for part in parts if marks_in(entry, part.marks)]
         if len(sides) > 1:
             raise OperationalError(
-                f"the directory entry of {entry.payee.name} still joins these identifiers;"
-                " replace or remove it first (`tallystick payees`)"
+                f"the directory entry for {entry.payee.name} still links these identifiers; "
+                "replace or remove it first (`tallystick payees`)"
             )
         for part in sides:
             part.names.add(name_mark(entry.payee.name))
@@ -81,7 +85,7 @@ def _homes(
     entries: Sequence[Entry],
     parts: Sequence[Part],
 ) -> dict[Entry, str]:
-    """Return for each entry the mark of the person to whom it belongs."""
+    """Map each directory entry to an identifier of the person who owns it."""
     return {
         entry: home_of(entry, parts) or _corrected_to(connection, vault, entry) or own[0]
         for entry in entries
@@ -90,7 +94,9 @@ def _homes(
 
 
 def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | None:
-    """Return the primary mark of the entry that corrects this one, if there is exactly one."""
+    """Return the primary identifier of the entry that corrects this one, if there is exactly
+    one.
+    """
     if entry.ended_ms is None:
         return None
     bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()
@@ -102,7 +108,7 @@ def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | N
     ]
     if len(later) != 1:
         return None
-    # An entry paid at a bank's own account is not identified by that account.
+    # A payee who is paid at a bank's root account is not identified by that account.
     owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == later[0].id)).one()
     return next(iter(marks_in(later[0], vault.same(owner)[1])), name)
 

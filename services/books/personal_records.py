@@ -1,4 +1,4 @@
-"""What people have added, as records about somebody: how it is shown to him, erased, and found again under new secrets."""
+"""Personal data in payment references, notes and webhooks: export, erasure and token rotation."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
@@ -31,7 +31,7 @@ from tallystick.services.personal_data.record_kinds import (
 from tallystick.services.personal_data.vault import Vault
 
 TOGETHER: Final = 1_000
-"""Rows in one step of new tokens."""
+"""Number of rows per batch when search tokens are rebuilt."""
 
 
 def _references_about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
@@ -51,7 +51,9 @@ def _erase_references(connection: Connection, somebody: Somebody) -> int:
 
 
 def _reference_rows(connection: Connection, somebody: Somebody) -> Iterator[Row[Any]]:
-    """References of his payments, and of those that he got: their texts may name him as well."""
+    """Yield the references of payments that the person sent or received, since either may name
+    them.
+    """
     own = _own(REFERENCES, somebody)
     seen: set[Named] = set()
     for where in (
@@ -67,7 +69,7 @@ def _reference_rows(connection: Connection, somebody: Somebody) -> Iterator[Row[
 
 
 def paid_to(connection: Connection, accounts: Sequence[bytes]) -> list[Named]:
-    """Payers and ids of the payments that these accounts got."""
+    """Return the (payer, id) of every payment that these accounts received."""
     current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     generation = connection.execute(current).scalar()
     if generation is None or not accounts:
@@ -112,7 +114,10 @@ def _erase_notes(connection: Connection, somebody: Somebody) -> int:
 
 
 def _webhook_rows(connection: Connection, somebody: Somebody) -> Sequence[Row[Any]]:
-    """Those that he made, or that tell of his account alone. There are few of all."""
+    """Return the webhooks that the person created or that cover only their account.
+
+    The table is small, so it is scanned in full.
+    """
     rows = connection.execute(select(WEBHOOKS).order_by(WEBHOOKS.c.number)).all()
     ids = set(somebody.ids)
     return [
@@ -146,7 +151,7 @@ def _renew_webhooks(connection: Connection, vault: Vault, after: After | None) -
 def _next(
     connection: Connection, table: Table, keys: Sequence[ColumnElement[Any]], after: After | None
 ) -> Sequence[Row[Any]]:
-    """The next rows of a table by its primary key."""
+    """Return the next batch of a table's rows, in primary key order."""
     some = select(table).order_by(*keys).limit(TOGETHER)
     if after is not None:
         some = some.where(tuple_(*keys) > tuple_(*after))
@@ -154,7 +159,10 @@ def _next(
 
 
 def _own(table: Table, somebody: Somebody) -> ColumnElement[bool]:
-    """Select a person's rows by account, or by id (a full scan) if their marks are lost."""
+    """Return a condition that matches a person's rows by account.
+
+    If the person's identifiers are lost, it matches by person id, which requires a full scan.
+    """
     if somebody.marks:
         return table.c.account.in_(somebody.accounts)
     return table.c.people.in_(somebody.ids)
@@ -253,4 +261,4 @@ KINDS: Final = (
         is_stale=_stale_webhooks,
     ),
 )
-"""Of the books."""
+"""The kinds of personal records that the books service stores."""

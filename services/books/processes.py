@@ -1,7 +1,8 @@
-"""The life of the books' two processes: one answers, the other follows blocks at low priority and is the only writer.
+"""Entry points for the books service's two processes: the HTTP server and the block follower.
 
-They meet in the database alone, so either may be killed at any moment. The answering one starts the follower, starts it again when it
-has ended, and takes it along at the end. Not here: what either does.
+The follower runs at low priority and is the only writer of ledger data. The processes communicate
+only through the database, so either can be killed at any time. The server starts the follower,
+restarts it if it exits, and stops it on shutdown.
 """
 
 import asyncio
@@ -29,23 +30,30 @@ from tallystick.services.books.statement_proofs import past_heights
 from tallystick.services.books.time_zones import zone_of
 
 PAUSE_S: Final = 0.5
-"""Before a follower that has ended is started again; doubles up to `PAUSE_S_MAX`, and begins anew once one has lasted that long."""
+"""Initial delay before restarting the follower.
+
+It doubles up to `PAUSE_S_MAX`, and resets once a follower has run for that long.
+"""
 PAUSE_S_MAX: Final = 30.0
 END_S: Final = 5.0
-"""A follower's time to end before it is killed; what it had begun is then undone by the database."""
+"""Time that the follower gets to exit before it is killed. The database rolls back unfinished
+work.
+"""
 NICE: Final = 10
-"""How far a follower steps back for the nodes beside it: to about a tenth of a busy core's time, never to none, as idle priority would."""
+"""The follower's niceness. It gets about a tenth of a busy core; idle priority could starve it."""
 
 log = structlog.get_logger("books")
 
 
 def open_books(config: BooksConfig, source: Path) -> Database:
-    """The database that the configuration names."""
+    """Open the database specified in the configuration."""
     return open_database(database_url(config, source.parent.resolve()), config.replica)
 
 
 def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[str], None]) -> int:
-    """Answer until SIGTERM, with a follower beside it unless `follow` is False. The exit code."""
+    """Run the server until SIGTERM and return the exit code. Also run a follower if `follow` is
+    true.
+    """
     from tallystick.services.books.http_server import server_of
 
     configure_logging(config.name, config.log_level)
@@ -68,7 +76,11 @@ def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[
 
 
 def run_follower(config: BooksConfig, source: Path, with_input: bool) -> int:
-    """Follow blocks until SIGTERM, at low priority: nodes beside it keep their speed. `with_input`: until standard input ends."""
+    """Index new blocks until SIGTERM, at low priority so that nodes on the same machine are not
+    slowed.
+
+    If `with_input` is true, also stop when standard input is closed.
+    """
     from tallystick.services.books.sync.block_follower import follow
 
     configure_logging(config.name, config.log_level)
@@ -103,7 +115,10 @@ def run_proving(
     period: str,
     progress: Callable[[int, int], None],
 ) -> int:
-    """Make the proofs that are wished for, and those of an account over a period if one is named. Their number."""
+    """Generate all pending historical proofs and return how many were made.
+
+    If `account` is given, first queue a job for that account and `period`.
+    """
     from tallystick.services.books.historical_proofs.replay import make_proofs
     from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -127,7 +142,10 @@ def run_proving(
 
 
 def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int], None]) -> float:
-    """Make the tables anew. `progress` is told the height that they have come to, and the one to reach. The seconds it took."""
+    """Rebuild the ledger-derived tables and return the elapsed seconds.
+
+    `progress` is called with the height reached and the target height.
+    """
     from tallystick.services.books.rebuild import rebuild
     from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -149,7 +167,7 @@ def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int]
 
 
 class Follower:
-    """The following process, kept alive."""
+    """Runs the follower subprocess and restarts it when it exits."""
 
     def __init__(self, source: Path) -> None:
         self._source = source
@@ -160,7 +178,7 @@ class Follower:
         self._keeping = in_background(self._keep(), "follower")
 
     async def stop(self) -> None:
-        """Ask it to end, and end it."""
+        """Terminate the follower, and kill it if it does not exit in time."""
         if self._keeping is not None:
             self._keeping.cancel()
             await asyncio.wait([self._keeping])
@@ -180,7 +198,7 @@ class Follower:
         pause_s = PAUSE_S
         while True:
             began = time.monotonic()
-            # Its standard input ends with this process, however that ends, and it with it.
+            # The follower exits when its standard input closes, so it never outlives this process.
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable, "-m", "tallystick", "books", "follow", "--with-input",
                 "--config", str(self._source),
@@ -189,15 +207,17 @@ class Follower:
             code = await self._process.wait()
             lasted_s = time.monotonic() - began
             pause_s = PAUSE_S if lasted_s > PAUSE_S_MAX else min(PAUSE_S_MAX, 2 * pause_s)
-            log.warning("the follower has ended", code=code, again_in_s=pause_s)
+            log.warning("the follower exited and will be restarted", code=code, again_in_s=pause_s)
             await asyncio.sleep(pause_s)
 
 
 async def _nothing() -> None:
-    """The database opens with its first use."""
+    """Do nothing: the database connects on first use."""
 
 
 async def _never() -> str:
-    """The books do not halt: they have no vote to keep safe."""
+    """Wait forever. Unlike a validator, the books service has no votes to protect and never
+    halts.
+    """
     await asyncio.Event().wait()
     return ""

@@ -1,9 +1,9 @@
-"""One consistent look at the books: a connection, the tables in use, and the block that they show.
+"""Consistent read snapshots of the books database: a connection, the current tables and a height.
 
     page = await books.ask(history, viewer, account, wanted)
 
-where `history(look, …)` is a plain function whose first argument is the `Look`. Everything in one answer comes from one look, so a
-height and the balances beside it always fit.
+Here `history(look, …)` is a plain function whose first argument is the snapshot (`Look`). Each
+response is built from one snapshot, so its height and balances are always consistent.
 """
 
 import asyncio
@@ -27,15 +27,15 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 AGAIN_S: Final = 0.02
-"""Between two looks for a height that is not there yet."""
+"""Polling interval while waiting for a block to be indexed."""
 WAIT_S: Final = 5.0
-"""How long somebody who has just paid waits for the books to come to his receipt."""
+"""Maximum wait for a block to be indexed, for example by a client that has just made a payment."""
 
 _tables = lru_cache(maxsize=4)(tables_of)
 _CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS.c.format).where(
     GENERATIONS.c.state == "current"
 )
-"""Every answer begins with this statement and the next one, so they are made once."""
+"""Every query starts with this statement and the next one, so both are built only once."""
 
 
 @lru_cache(maxsize=4)
@@ -45,24 +45,24 @@ def _time(blocks: Table) -> Select[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """One snapshot of the books."""
+    """A consistent, read-only snapshot of the books database at one block height."""
 
     connection: Connection
     tables: Tables
     as_of: AsOf
     genesis: Genesis
     memory: Memory | None = None
-    """Answers that were given before; None: none is kept."""
+    """The query cache, or None if caching is disabled."""
     is_past: bool = False
-    """Whether newer blocks are left out on purpose (`asking.as_of`)."""
+    """Whether this is a point-in-time snapshot that ignores later blocks (see `as_of`)."""
     vault: Vault | None = None
-    """Opens what is about people; None: nothing of it is shown."""
+    """Decrypts personal data. If None, results include no personal data."""
     names_payees: bool = False
-    """Whether payments say by name who is paid (`queries.payee_names`)."""
+    """Whether results include payee names from the bank's directory."""
 
 
 class Books:
-    """The books of one network, for whoever asks them."""
+    """Runs queries against one network's books database."""
 
     def __init__(
         self,
@@ -78,9 +78,9 @@ class Books:
 
     @property
     def keys(self) -> Vault:
-        """The vault, for whoever adds or reads what is about people. `OperationalError` where none was opened."""
+        """The vault that encrypts personal data. Raises `OperationalError` if none was opened."""
         if self.vault is None:
-            raise OperationalError("the keys of people were not opened here")
+            raise OperationalError("the key database for personal data is not open in this process")
         return self.vault
 
     async def ask(
@@ -89,7 +89,10 @@ class Books:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """`work(look, …)` on the newest state of the books. `Refused(NOT_READY)` while there is none."""
+        """Run `work(look, …)` on a snapshot of the latest indexed state.
+
+        Raises `Refused(NOT_READY)` if nothing has been indexed yet.
+        """
 
         def run(connection: Connection) -> T:
             return work(self._look(connection), *args, **kwargs)
@@ -97,27 +100,35 @@ class Books:
         return await self.database.read(run)
 
     async def ask_older(self, work: Callable[[Look], T]) -> T:
-        """As `ask`, also on the tables of an earlier release, before this one has made them anew. `work` reads only what all formats have:
-        blocks, names and the bytes of changes."""
+        """Run `work` like `ask`, but also accept tables in an earlier release's format.
+
+        `work` may read only what all formats share: blocks, names and the bytes of governance
+        changes.
+        """
         return await self.database.read(lambda connection: work(self._look(connection, older=True)))
 
     async def wait_for(self, height: int) -> None:
-        """Return once the books hold this block. `Refused(NOT_READY)` if that takes longer than `WAIT_S`."""
+        """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""
         try:
             async with asyncio.timeout(WAIT_S):
                 while (await self.ask(_height)) < height:  # noqa: ASYNC110  # the writer is another process
                     await asyncio.sleep(AGAIN_S)
         except TimeoutError:
             raise Refused(
-                RejectReason.NOT_READY, f"The books have not come to block {height} yet."
+                RejectReason.NOT_READY, f"Block {height} has not been indexed yet."
             ) from None
 
     def _look(self, connection: Connection, *, older: bool = False) -> Look:
         found = connection.execute(_CURRENT).one_or_none()
         if found is None:
-            raise Refused(RejectReason.NOT_READY, "The books have no block yet.")
+            raise Refused(
+                RejectReason.NOT_READY, "The books service has not indexed any blocks yet."
+            )
         if found.format != FORMAT and not (older and found.format < FORMAT):
-            sentence = "Another release makes these books anew: ask again when this one has been replaced, too."
+            sentence = (
+                "The database is in the format of a different release. Try again when the upgrade "
+                "of the books service is complete."
+            )
             raise Refused(RejectReason.NOT_READY, sentence)
         tables = _tables(found.number)
         time_ms = connection.execute(_time(tables.blocks), {"at": found.height}).scalar()

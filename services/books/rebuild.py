@@ -1,7 +1,7 @@
-"""Makes all tables that follow from the ledger anew, from the records that the books keep. No node is asked.
+"""Rebuilds all ledger-derived tables from the stored blocks, without contacting a node.
 
-The new generation fills beside the current one, which is read and written meanwhile, and takes its place in one transaction. Killed at any
-moment, the next call goes on where this one stood. Not here: what people have added (`store`), which stays as it is.
+A new table generation is filled while the current one stays in use, and replaces it in one
+transaction. An interrupted rebuild resumes on the next call. User data in the store is not touched.
 """
 
 import asyncio
@@ -22,20 +22,24 @@ from tallystick.services.books.sql_views import make_views
 from tallystick.services.books.tables import FORMAT, GENERATIONS, tables_of
 
 PAYMENTS: Final = 20_000
-"""In one transaction, about: half a second, in which the follower waits with what is new."""
+"""Approximate number of payments per transaction. Each blocks the follower for about half a
+second.
+"""
 PAUSE_S: Final = 0.1
-"""Between two of them, in which the next blocks are read: the follower asks for its turn this often."""
+"""Pause between transactions, which lets the follower write while the next blocks are read."""
 LEFT_S: Final = 10.0
-"""How long whoever reads the old tables at the change-over may take to finish."""
+"""Time that readers of the old tables get to finish after the switch."""
 
 Progress = Callable[[int, int], None]
-"""Told (height reached, height of the books) after each transaction."""
+"""Callback invoked with (height reached, target height) after each transaction."""
 
 
 async def renew(
     database: Database, genesis: Genesis, progress: Progress, left_s: float = LEFT_S
 ) -> None:
-    """Rebuild if an older release has made the tables. For whoever is about to write into them."""
+    """Rebuild the tables if they are in an older release's format. Call this before writing to
+    them.
+    """
     found = await database.write(standing)
     if found is not None and found.format < FORMAT:
         await rebuild(database, genesis, progress, left_s)
@@ -44,8 +48,8 @@ async def renew(
 async def rebuild(
     database: Database, genesis: Genesis, progress: Progress, left_s: float = LEFT_S
 ) -> None:
-    """Fill a new generation, change over to it, drop the old one."""
-    # By `keep`, so that what is read in between comes from the primary: a replica may not have it yet.
+    """Fill a new table generation, switch to it, and drop the old one."""
+    # Use `keep` so that the reads in between go to the primary, since a replica may lag.
     number = await database.keep(_begin, genesis)
     writer = BlockWriter(number)
     while not await database.keep(_change_over, writer, number):
@@ -54,7 +58,7 @@ async def rebuild(
         await pause
         await database.keep(writer.write, blocks)
         progress(blocks[-1].header.height, await database.read(_goal))
-    height = await database.keep(_goal)  # the change-over writes the last blocks itself
+    height = await database.keep(_goal)  # the switch itself writes the last blocks
     progress(height, height)
     await asyncio.sleep(left_s)
     for old in await database.read(_old):
@@ -62,7 +66,9 @@ async def rebuild(
 
 
 def _begin(connection: Connection, genesis: Genesis) -> int:
-    """The number of the generation to fill: one that a killed rebuild has left, or a new one."""
+    """Return the number of the generation to fill, resuming an interrupted rebuild if there is
+    one.
+    """
     numbers = select(GENERATIONS.c.number)
     for left in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
         found = standing(connection, left)
@@ -75,7 +81,9 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
 
 
 def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[Block]:
-    """What the new generation lacks, up to the run that brings it to `enough` payments."""
+    """Return the next blocks that the new generation needs, until they contain `enough`
+    payments.
+    """
     its = select(GENERATIONS.c.height).where(GENERATIONS.c.number == number)
     first = height = int(connection.execute(its).scalar_one()) + 1
     blocks: list[Block] = []
@@ -86,7 +94,8 @@ def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[B
         height = more[-1].header.height + 1
     if not blocks:
         raise OperationalError(
-            f"the books hold no record of block {first}, so their tables cannot be made anew. Name another database: it fills by itself"
+            f"cannot rebuild the tables because block {first} is not stored. Configure a new, "
+            "empty database; it will be filled from the nodes"
         )
     return blocks
 
@@ -97,11 +106,14 @@ def _goal(connection: Connection) -> int:
 
 
 def _change_over(connection: Connection, writer: BlockWriter, number: int) -> bool:
-    """Write the last blocks and make the new generation the current one, unless it lacks too many. The follower waits meanwhile, and goes
-    on in the new one."""
+    """Write the remaining blocks and make the new generation current. Return False if too many
+    remain.
+
+    The follower is blocked during the switch and then continues in the new generation.
+    """
     current, filled = standing(connection), standing(connection, number)
     if current is None or filled is None:
-        raise OperationalError("another rebuild of these books has run at the same time")
+        raise OperationalError("another rebuild of this database ran at the same time")
     if filled.height < current.height:
         blocks = _next_blocks(connection, number, PAYMENTS // 4)
         if blocks[-1].header.height < current.height:
@@ -116,14 +128,16 @@ def _change_over(connection: Connection, writer: BlockWriter, number: int) -> bo
 
 
 def _old(connection: Connection) -> Sequence[int]:
-    """Generations that nobody needs any more."""
+    """Return the numbers of the superseded table generations."""
     return connection.scalars(
         select(GENERATIONS.c.number).where(GENERATIONS.c.state == "old")
     ).all()
 
 
 def _drop(connection: Connection, number: int) -> None:
-    """By name, since another release may have had other tables."""
+    """Drop a generation's tables by name suffix, because another release may have created different
+    ones.
+    """
     for name in inspect(connection).get_table_names():
         if name.endswith(f"_{number}"):
             connection.execute(DropTable(Table(name, MetaData())))

@@ -26,7 +26,7 @@ _LEVEL_1: Final = (
 
 
 def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
-    """Return whether the viewer gets the payment's receipt, whatever it contains."""
+    """Return whether the viewer may have the payment's full receipt, regardless of its contents."""
     payer, payee = payment.payer, payment.payee
     paid = (None, None) if payee is None else (payee.account, payee.participant)
     return Shown.RECEIPT in _seen(
@@ -48,7 +48,7 @@ def receipt_for(look: Look, viewer: Viewer, payment: KnownPayment) -> Receipt:
 
 
 def redacted(look: Look, viewer: Viewer, receipt: Receipt) -> Receipt | None:
-    """Return the receipt of a payment that the viewer may see, or None if it is withheld."""
+    """Redact a receipt for a viewer who may see the payment. Return None if it must be withheld."""
     if viewer.everything:
         return receipt
     payer = receipt.outcome.account
@@ -64,6 +64,9 @@ def redacted(look: Look, viewer: Viewer, receipt: Receipt) -> Receipt | None:
 
 
 def _seen(side: Side, kind: int) -> frozenset[Shown]:
-    """An attestation, such as a fraud score, is about any bank's payment. The bank that hosts the
-    service's account therefore does not get its receipt."""
+    """Return what one side may see of a transaction of this kind.
+
+    An attestation, such as a fraud score, can concern any bank's payment, so the bank that hosts
+    the attestation service's account does not get its receipt.
+    """
     return frozenset() if kind == _ATTEST and side is Side.PAYER_BANK else SEEN[side]

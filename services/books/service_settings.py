@@ -1,6 +1,7 @@
-"""Turns the TOML file of a service beside the books (relay, hub, fraud) into its frozen dataclass.
+"""Loads the TOML configuration of the relay, ISO 20022 gateway or fraud service into a dataclass.
 
-Unknown settings are errors, faults are told together, and paths are relative to the file. Not here: which settings a service has.
+Unknown settings are errors, all errors are reported together, and paths are relative to the file.
+Each service defines its own settings.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,9 +27,11 @@ def settings_from(
     wrong: Callable[[T], list[str]],
     wants: Mapping[str, str] | None = None,
 ) -> T:
-    """Return the settings that the file at `path` holds; `OperationalError` names every fault of it.
+    """Validate the parsed file at `path` and return its settings. Raises `OperationalError` with
+    all errors.
 
-    `wrong`: finds what no type can say. `wants`: by setting, what it takes, for those where the type's own message would not help.
+    `wrong` performs the checks that types cannot express. `wants` maps a setting to a description
+    of its valid values, for cases where the default type error would not help.
     """
     try:
         config = TypeAdapter(kind).validate_python(document)
@@ -55,11 +58,11 @@ def _sentence(
 ) -> str:
     if fault == "unexpected_keyword_argument":
         near = get_close_matches(name.lower(), known, 1)
-        return f"there is no setting {name!r}" + "".join(f" (but {each!r})" for each in near)
+        return f"unknown setting {name!r}" + "".join(f" (did you mean {each!r}?)" for each in near)
     if fault == "missing":
         return f"{name} is missing"
     if name in wants:
         return f"{name}: {wants[name]}"
     if fault.startswith("int_"):
-        return f"{name}: is a whole number"
+        return f"{name}: must be an integer"
     return f"{name}: {message[:1].lower()}{message[1:]}"

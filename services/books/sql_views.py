@@ -1,7 +1,8 @@
-"""What analysts read with any SQL client: a few views with names for ever, whatever the tables beneath them look like.
+"""Stable SQL views for analysts, independent of the layout of the underlying tables.
 
-Accounts, ids and links are in hex, times in ISO 8601 (UTC), amounts whole minor units beside the asset's decimal places. A view may get
-more columns at its end; a change of anything else gets a new name, `v2_…`, and the old one stays. Described in `docs/guides/history-and-statements.md`.
+Accounts, ids and block hashes are hex, times are ISO 8601 in UTC, and amounts are integer minor
+units next to the asset's decimal places. A view may gain columns at the end. Any other change
+requires a new view (`v2_…`), and the old one is kept. The manual documents each view.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,13 +19,15 @@ from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.tables import Tables
 
 ANALYST: Final = "analyst"
-"""A PostgreSQL role of this name may read the views, and nothing else, from the next start of the books on."""
+"""A PostgreSQL role with this name is granted read access to the views only, at the next
+startup.
+"""
 
 Column = Any
 
 
 def make_views(connection: Connection, tables: Tables) -> None:
-    """Have the views show this generation, in the transaction that runs."""
+    """Point the SQL views at this table generation, within the current transaction."""
     dialect = connection.dialect
     views = {
         name: str(
@@ -39,13 +42,13 @@ def make_views(connection: Connection, tables: Tables) -> None:
             connection.exec_driver_sql(f"DROP VIEW IF EXISTS {name}")
             connection.exec_driver_sql(f"CREATE VIEW {name} AS {view}")
         return
-    for name, view in views.items():  # replaced, not dropped: what somebody was granted stays
+    for name, view in views.items():  # replace instead of dropping, to preserve grants
         connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {view}")
     let_analyst_read(connection)
 
 
 def let_analyst_read(connection: Connection) -> None:
-    """Let the role `ANALYST` read the views, if there is such a role."""
+    """Grant the `ANALYST` role read access to the views, if that role exists."""
     known = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
     if connection.dialect.name != "sqlite" and connection.scalar(known, {"name": ANALYST}):
         connection.exec_driver_sql(f"GRANT SELECT ON {', '.join(_MAKERS)} TO {ANALYST}")
@@ -53,12 +56,12 @@ def let_analyst_read(connection: Connection) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Words:
-    """What each database says in its own way."""
+    """SQL expressions that differ between SQLite and PostgreSQL."""
 
     hexed: Callable[[Column], Column]
-    """Bytes as hex."""
+    """Formats bytes as hex."""
     time_of: Callable[[Column], Column]
-    """Milliseconds as ISO 8601."""
+    """Formats a millisecond timestamp as ISO 8601."""
 
 
 def _sqlite_time(milliseconds: Column) -> Column:
@@ -160,7 +163,9 @@ def _entries(tables: Tables, words: _Words) -> Select[Any]:
 
 
 def _balances(tables: Tables, words: _Words) -> Select[Any]:
-    """One look into the index for each account and asset, and not through all entries."""
+    """Build the balances view, which uses one index lookup per account and asset instead of a
+    scan.
+    """
     accounts, assets, entries = tables.accounts, tables.assets, tables.entries
 
     def last(name: str) -> Column:
@@ -197,7 +202,9 @@ def _index(position: Column) -> Column:
 
 
 def _named(column: Column, names: Iterable[tuple[int, str]]) -> Column:
-    """The words for a column's numbers; NULL for one that has none."""
+    """Return a CASE expression that maps a column's numbers to names, and unknown numbers to
+    NULL.
+    """
     return case(*((column == number, cast(literal(name), String)) for number, name in names))
 
 

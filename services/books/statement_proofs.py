@@ -1,6 +1,6 @@
-"""Statements with proofs (`network.proofs.statement_verifier`), made from what the books keep: proofs of accounts, and the blocks.
+"""Builds verifiable account statements from stored account proofs and blocks.
 
-Not here: the check, and how proofs of accounts come into the books (`account_proofs`).
+Verification of statements and collection of account proofs are in other modules.
 """
 
 import zlib
@@ -28,18 +28,21 @@ from tallystick.services.books.view_models import Line
 from tallystick.services.books.visibility import Viewer
 
 PAYMENTS_MAX: Final = 10_000
-"""In one statement."""
+"""Maximum number of payments in one statement."""
 AT_ONCE: Final = 50
-"""Receipts made within one look."""
+"""Number of receipts built per read snapshot."""
 
 
 async def prove(
     books: Books, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> ProvenStatement:
-    """The statement of at least these blocks: from the last proof before them to the first one behind them.
+    """Build a verifiable statement that covers at least blocks `first_height` to `last_height`.
 
-    `Refused(FORBIDDEN)` for a customer's token, since receipts show what rules saw; NOT_FOUND where no proofs were kept; OVERSIZED for
-    more than `PAYMENTS_MAX` payments.
+    It extends from the last stored proof before the range to the first one after it.
+
+    Raises:
+        Refused: FORBIDDEN for a customer's token, because receipts contain AML findings; NOT_FOUND
+            if proofs are missing; OVERSIZED if there are more than `PAYMENTS_MAX` payments.
     """
     records = await books.ask(_records, viewer, account, first_height, last_height)
     begin, end = (records[at].block.header.height for at in (0, -1))
@@ -56,29 +59,33 @@ async def prove(
         if len(receipts) > PAYMENTS_MAX:
             raise Refused(
                 RejectReason.OVERSIZED,
-                f"More than {PAYMENTS_MAX} payments settled or waited in that time; ask for a shorter one.",
+                f"The period has more than {PAYMENTS_MAX} settled or held payments. Request a "
+                "shorter period.",
             )
     return statement_of(account, records, receipts)
 
 
 def past_heights(look: Look, period: str, zone: ZoneInfo) -> tuple[int, int]:
-    """Return the first and the last block that prove a year, month or day that is over. `Refused(BAD_REQUEST)` for one that is not, or has
-    no block.
+    """Return the first and last block heights needed to prove a completed year, month or day.
 
-    The last one is the first block after the period, since only its time shows that nothing is missing at the end; unless the network stood
-    still for longer than a statement can bridge.
+    The last block is the first one after the period, because only its timestamp proves that nothing
+    is missing at the end. It is omitted if the network was stopped for longer than a statement can
+    span. Raises `Refused(BAD_REQUEST)` if the period has not ended or has no blocks.
     """
     found = period_of(look, period, zone)
     if found.end_ms > look.as_of.time_ms:
-        raise Refused(RejectReason.BAD_REQUEST, f"{period} is not over yet.")
+        raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
     if found.last_height < found.first_height:
-        raise Refused(RejectReason.BAD_REQUEST, f"The network made no block in {period}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
     pause_ms = time_of(look, found.last_height + 1) - time_of(look, found.last_height)
     return found.first_height, found.last_height + (pause_ms <= PART_MS_MAX)
 
 
 def has_proofs(look: Look, viewer: Viewer, account: bytes, first: int, last: int) -> bool:
-    """Return whether `prove` finds proofs for these blocks. `Refused` if he may have no such statement."""
+    """Return whether the stored proofs cover these blocks.
+
+    Raises `Refused` if the viewer may not request such a statement.
+    """
     try:
         _records(look, viewer, account, first, last)
     except Refused as refused:
@@ -91,35 +98,41 @@ def has_proofs(look: Look, viewer: Viewer, account: bytes, first: int, last: int
 def _receipts(
     look: Look, viewer: Viewer, account: bytes, wanted: Wanted
 ) -> tuple[list[Receipt], Wanted | None]:
-    """The receipts of one page, and how to go on."""
+    """Return the receipts for one page of history, and the query for the next page."""
     page, receipts = history(look, viewer, account, wanted), Receipts(look.connection)
     places = dict.fromkeys(line.place for line in page.lines if _belongs(line))
     return [receipts.at(place) for place in places], wanted.next(page)
 
 
 def _belongs(line: Line) -> bool:
-    """Whether a payment moved money of the account, or waited."""
+    """Return whether a payment belongs in the statement: it moved the account's funds or was
+    held.
+    """
     return line.status in {Status.SETTLED, *INTERIM} or line.cause != Cause.TRANSACTION
 
 
 def _records(
     look: Look, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> list[ProvenRecord]:
-    """As few proofs as lead through these blocks."""
+    """Return the smallest set of stored account proofs that spans these blocks."""
     own_account(look, viewer, account)
     if viewer.is_customer:
         raise Refused(
-            RejectReason.FORBIDDEN, "Your bank makes statements with proofs; ask it for one."
+            RejectReason.FORBIDDEN,
+            "Only your bank can generate statements with proofs. Request one from your bank.",
         )
     if not 1 <= first_height <= last_height:
-        raise Refused(RejectReason.BAD_REQUEST, "A statement goes from a block to a later one.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "Invalid block range: the first block must be at least 1 and not after the last block.",
+        )
     table = ACCOUNT_PROOFS.c
     kept = look.connection.execute(
         select(table.height, table.time_ms)
         .where(table.account == account, table.height.between(1, look.as_of.height))
         .order_by(table.height)
     ).all()
-    # Below block 1 nothing is certified: what it did itself stands in no statement.
+    # Nothing before block 1 is certified, so block 1's own payments appear in no statement.
     before = [each for each in kept if each.height < max(2, first_height)]
     behind = [each for each in kept if each.height > last_height]
     behind = behind or [each for each in kept if each.height == last_height]
@@ -132,7 +145,7 @@ def _records(
         if not within:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"No proof was kept within 24 hours after block {chosen[-1].height}.",
+                f"No account proof was stored within 24 hours after block {chosen[-1].height}.",
             )
         chosen.append(within[-1])
     heights = [each.height for each in chosen]
@@ -146,6 +159,12 @@ def _records(
 
 def _kept(kept: Sequence[object]) -> str:
     if not kept:
-        return "The books have no proofs of this account yet. Have them made: PUT …/proofs with this period."
+        return (
+            "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "
+            "this period."
+        )
     first, last = (getattr(kept[at], "height", 0) for at in (0, -1))
-    return f"The books have proofs of this account from block {first} to block {last}. Have others made: PUT …/proofs with this period."
+    return (
+        f"Proofs for this account are stored only from block {first} to block {last}. To generate "
+        "more, call PUT …/proofs with this period."
+    )

@@ -1,8 +1,8 @@
-"""The tables of the books, for SQLite and PostgreSQL alike.
+"""The schema of the books database, for both SQLite and PostgreSQL.
 
-Two kinds: what follows from the ledger stands in tables of a *generation*, which a release may make anew from the records beside the
-old ones; `RECORDS`, `EPOCHS` and `GENERATIONS` are what it is made from. What people have added (references, webhooks, notes) has
-tables of its own, which Alembic looks after (`services.books.store`).
+Ledger-derived data is in tables that belong to a *generation*. A release can build a new generation
+alongside the old one from `RECORDS`, `EPOCHS` and `GENERATIONS`. User data (references, webhooks
+and notes) is in separate tables that Alembic manages; see the `store` package.
 """
 
 from collections.abc import Sequence
@@ -28,11 +28,16 @@ from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 
 Number = BigInteger().with_variant(Integer, "sqlite")
-"""64 bits in both databases; SQLite keeps a row under such a key without an index of its own."""
+"""A 64-bit integer in both databases. As a SQLite primary key it is the rowid and needs no
+index.
+"""
 
 
 class Exact(TypeDecorator[int]):
-    """A sum of amounts as decimal digits, since both databases' integers end at 2**63. It is added up in Python alone."""
+    """A column type that stores a total as decimal text, because SQL integers overflow at 2**63.
+
+    These values are only ever added up in Python.
+    """
 
     impl = String(48)
     cache_ok = True
@@ -45,12 +50,15 @@ class Exact(TypeDecorator[int]):
 
 
 FORMAT: Final = 4
-"""Of the tables of a generation. A release that changes them adds one, and makes them anew at its first start."""
+"""Schema version of the generation tables.
+
+A release that changes the tables increments it, and rebuilds them when it first starts.
+"""
 STRETCH: Final = 1_024
-"""Entries that share a row of `stretches`."""
+"""Number of entries summarized by one row of `stretches`."""
 
 LASTING: Final = MetaData()
-"""What no rebuild touches."""
+"""The tables that a rebuild does not touch."""
 
 RECORDS: Final = Table(
     "records",
@@ -59,7 +67,7 @@ RECORDS: Final = Table(
     Column("first", Number, nullable=False),
     Column("data", LargeBinary, nullable=False),
 )
-"""Runs of certified blocks as nodes gave them, compressed, each under the height of its last block."""
+"""Compressed ranges of certified blocks as received from nodes, keyed by their last height."""
 
 EPOCHS: Final = Table(
     "epochs",
@@ -67,7 +75,7 @@ EPOCHS: Final = Table(
     Column("epoch", Number, primary_key=True, autoincrement=False),
     Column("step", LargeBinary, nullable=False),
 )
-"""Epoch, from 1 on → `network.proofs.receipts.EpochStep`."""
+"""The `EpochStep` that started each epoch, from epoch 1 on."""
 
 GENERATIONS: Final = Table(
     "generations",
@@ -79,8 +87,11 @@ GENERATIONS: Final = Table(
     Column("height", Number, nullable=False),
     Column("link", LargeBinary, nullable=False),
 )
-"""`state`: filling, current or old. `height` and `link` are those of the last block whose rows are in the generation's tables: they
-change in the transaction that writes these rows. `genesis`: hash of the document that the books belong to."""
+"""One row per table generation.
+
+`state` is filling, current or old. `height` and `link` identify the last block written to the
+generation, and change in the same transaction as its rows. `genesis` is the genesis hash.
+"""
 
 ALARMS: Final = Table(
     "alarms",
@@ -93,7 +104,7 @@ ALARMS: Final = Table(
     Column("about", String(128), nullable=False),
     Column("sentence", String(1024), nullable=False),
 )
-"""What a person must look at: a balance that no proof confirms, two certified blocks at one height."""
+"""Alerts for the operator, such as a balance mismatch or two certified blocks at one height."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,47 +114,74 @@ class Tables:
     generation: int
     metadata: MetaData
     blocks: Table
-    """A row for each block: its time, its link, how many transactions it has."""
+    """One row per block, with its time, block hash and transaction count."""
     accounts: Table
-    """Account ↔ the number that stands for it in the other tables. `participant` is NULL for an account that only somebody's mistake
-    names. `address` finds it from Ethereum's side, for ever: that of the single key that it was opened with, unless an earlier account has
-    it, else the account itself."""
+    """Maps each account to the internal number that the other tables use.
+
+    `participant` is NULL for an account that was mentioned but does not exist. `address` is its
+    permanent Ethereum address: that of the single key it was opened with, unless an earlier account
+    has that address, and otherwise the account id.
+    """
     banks: Table
-    """The participants' numbers and names."""
+    """The id and name of each member bank."""
     keys: Table
-    """Address of a key → each account that it can spend from alone today."""
+    """Maps a key's address to each account that the key can currently spend from on its own."""
     assets: Table
-    """Code ↔ number. `exponent` is NULL for a code that only somebody's mistake names."""
+    """Maps asset codes to internal numbers. `exponent` is NULL for a code that is not a real
+    asset.
+    """
     payments: Table
-    """A row for each outcome in ledger order, whatever its kind. `payee` of a transaction that pays nobody is the account that it opened
-    or gave new keys, or NULL; `asset` and `amount_minor` are NULL then. `amount_minor` is what was asked for; `findings` only where a rule
-    said more than ALLOW, or saw four fifths of its limit used. `id_end` and `digest_end`: the last 8 bytes of the id and of the EIP-712 digest, whose
-    other 24 stand in the block's record. `request`: what the payment names (`network.proofs.payment_refs`), NULL for nothing."""
+    """One row per transaction outcome of any kind, in ledger order.
+
+    For a transaction that is not a payment, `payee` is the account that it opened or rekeyed (or
+    NULL), and `asset` and `amount_minor` are NULL. `amount_minor` is the requested amount.
+    `findings` is set only if a rule's result was not ALLOW or 80% of a limit was used. `id_end` and
+    `digest_end` are the last 8 bytes of the id and of the EIP-712 digest; the full digest is in the
+    stored block. `request` is what the payment refers to, or NULL.
+    """
     entries: Table
-    """A row for each side of a payment: what it changed in one account, and the balance after it. A rejected payment has one, of the
-    payer, that changes nothing, and so has a rejected issue; a settled issue has the payee's alone. `side`: 0 the payer's, 1 the payee's,
-    two more for each further leg. `asset` is 0 for all codes that do not exist. `number` counts the entries of this account and asset from
-    1 on. All that ever left it is `out_minor` + `out_turns` · 2**63: two rows give a period's totals."""
+    """One row per side of a payment: the change in one account, and the resulting balance.
+
+    A rejected payment or issuance has only a payer entry, which changes nothing. A settled issuance
+    has only a payee entry. `side` is 0 for the payer and 1 for the payee, plus 2 for each further
+    leg. `asset` is 0 for all invalid codes. `number` counts the entries per account and asset, from
+    1. The cumulative outflow is `out_minor` + `out_turns` · 2**63, so two rows give a period's
+    totals.
+    """
     stretches: Table
-    """The lowest balance of each `STRETCH` entries of an account and asset in a row, under the position of the last of them."""
+    """The lowest balance in each chunk of `STRETCH` entries per account and asset, keyed by its
+    end.
+    """
     changes: Table
-    """The signed bytes of each settled change of limits, tiers, assets or roles, under its position. `only_tiers`: it changes nothing
-    else. Of these there is one for each customer that his bank comes to know better, of the others there are few."""
+    """The signed bytes of each settled change to limits, tiers, assets or roles, keyed by position.
+
+    `only_tiers` marks changes that affect only tiers. There is one of those for every customer
+    whose tier changes, but few of the others.
+    """
     tiers: Table
-    """Each change of an account's tier, with the tier that it had `before`."""
+    """Each change to an account's tier, with the previous tier in `before`."""
     waits: Table
-    """A row for each payment that ever waited, under its digest: what it is, until when it may wait, and the position of its final outcome
-    (NULL while it waits). `decision`: the position of the last `Decide` about it that settled; `first_decision`: of the one before, where two
-    people had to agree."""
+    """One row per payment that was ever held, keyed by digest, with its details and deadline.
+
+    `ended` is the position of its final outcome, or NULL while it is held. `decision` is the
+    position of the last settled `Decide` for it. Under dual approval, `first_decision` is the one
+    before.
+    """
     flows: Table
-    """What each bank sent and received in each quarter of an hour, by asset (0: none) and reason (0: settled). `lowest_minor` is the lowest
-    that received less sent came to since the quarter began; `timed` counts the payments that had to settle by a time, and did."""
+    """Each bank's totals sent and received per 15-minute interval, asset (0: none) and reason (0:
+    settled).
+
+    `lowest_minor` is the lowest net position (received minus sent) since the interval began.
+    `timed` counts the payments that had a settlement deadline and met it.
+    """
     holdings: Table
-    """What all accounts of a bank together held of an asset after each quarter of an hour in which that changed."""
+    """Each bank's total balance per asset at the end of every 15-minute interval in which it
+    changed.
+    """
 
 
 def tables_of(generation: int) -> Tables:
-    """Describes the tables of a generation; they need not exist."""
+    """Return the table definitions of a generation. The tables do not have to exist."""
     metadata = MetaData()
 
     blocks = Table(
@@ -181,7 +219,7 @@ def tables_of(generation: int) -> Tables:
 
 
 def _names(metadata: MetaData, generation: int) -> tuple[Table, ...]:
-    """What the other tables have numbers for, and who may spend."""
+    """Define the lookup tables for accounts, banks, assets and spending keys."""
     accounts = Table(
         f"accounts_{generation}",
         metadata,
@@ -222,7 +260,9 @@ def _names(metadata: MetaData, generation: int) -> tuple[Table, ...]:
 
 
 def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
-    """What happened. An index with a condition costs a payment nothing that does not fulfil it."""
+    """Define the payments and entries tables. Partial indexes cost nothing for rows that do not
+    match.
+    """
     payments = Table(
         f"payments_{generation}",
         metadata,
@@ -272,7 +312,7 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
 
 
 def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
-    """What people have decided while the network ran."""
+    """Define the tables of governance changes and tier changes."""
     changes = Table(
         f"changes_{generation}",
         metadata,
@@ -299,7 +339,7 @@ def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
 
 
 def _waits(metadata: MetaData, generation: int) -> Table:
-    """Payments that wait, or did."""
+    """Define the table of current and past held payments."""
     waits = Table(
         f"waits_{generation}",
         metadata,
@@ -323,7 +363,9 @@ def _waits(metadata: MetaData, generation: int) -> Table:
 
 
 def _sums(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
-    """What is added up while writing, so that nobody has to read years for it."""
+    """Define the aggregate tables, which are maintained on write so that queries need not scan
+    history.
+    """
     stretches = Table(
         f"stretches_{generation}",
         metadata,
@@ -362,10 +404,13 @@ def _sums(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
 
 
 def id_end(id_: bytes) -> int:
-    """The last 8 bytes of an id or a digest as the signed number that its index holds. The first ones are zeros in every id made from a UETR."""
+    """Return the last 8 bytes of an id or digest as the signed integer that is indexed.
+
+    The first bytes are unsuitable because they are zero in every id derived from a UETR.
+    """
     return int.from_bytes(id_[-8:], "big", signed=True)
 
 
 def id_ends(ids: Sequence[bytes]) -> tuple[int, ...]:
-    """`id_end` of each. All have 32 bytes."""
+    """Return `id_end` for each of these 32-byte ids."""
     return unpack(f">{4 * len(ids)}q", b"".join(ids))[3::4]

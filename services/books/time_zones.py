@@ -1,7 +1,7 @@
-"""Time zones by their usual names, as `time_zone` in books.toml has them.
+"""Looks up time zones by IANA name, for the `time_zone` setting in books.toml.
 
-UTC is always there. Others come from the machine's files, or from the package `tzdata`, which the extra `books` brings: small containers have
-no files of their own.
+UTC is always available. Other zones come from the system's files or from the `tzdata` package,
+which the `books` extra installs because minimal containers have no zone files.
 """
 
 from io import BytesIO
@@ -9,7 +9,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 _COUNTS: Final = (0, 0, 0, 0, 1, 4)
-"""In a time zone's file (RFC 9636): no changes, one kind of time, four characters of names."""
+"""TZif header counts (RFC 9636): no transitions, one local time type and four name characters."""
 UTC: Final = ZoneInfo.from_file(
     BytesIO(
         b"TZif" + bytes(16) + b"".join(each.to_bytes(4) for each in _COUNTS) + bytes(6) + b"UTC\0"
@@ -19,7 +19,10 @@ UTC: Final = ZoneInfo.from_file(
 
 
 def zone_of(name: str) -> ZoneInfo:
-    """Return the zone. `ValueError` completes a sentence about its name."""
+    """Return the time zone with this name.
+
+    Raises `ValueError` with a clause that the caller appends to a message about the name.
+    """
     if name == UTC.key:
         return UTC
     try:
@@ -27,6 +30,7 @@ def zone_of(name: str) -> ZoneInfo:
     except (ZoneInfoNotFoundError, ValueError, OSError):
         if not available_timezones():
             raise ValueError(
-                "which needs time zone files, and this machine has none: install Debian's package tzdata, or Python's of the same name"
+                "which requires time zone data, but none is installed; install the tzdata "
+                "package from Debian or PyPI"
             ) from None
-        raise ValueError("which this machine does not know") from None
+        raise ValueError("which is not a known time zone") from None

@@ -1,7 +1,7 @@
-"""What the books answer, as plain values: the interface, the streams, the pages and the tests all speak of these.
+"""Result types of the books service's queries, shared by the API, streams, web pages and tests.
 
-What somebody may not see (`visibility`) is None or empty in them already. Amounts are integers in minor units; `asset.exponent` says how
-people write them.
+Fields that the viewer may not see are already None or empty. Amounts are integers in minor units,
+and `asset.exponent` gives the number of decimal places.
 """
 
 from dataclasses import dataclass
@@ -20,69 +20,71 @@ T = TypeVar("T")
 class Asset:
     code: str
     exponent: int
-    """Decimal places."""
+    """Number of decimal places."""
 
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """An account, and the bank that it belongs to. `bank` is empty for an account that does not exist."""
+    """An account and its bank. `bank` is empty if the account does not exist."""
 
     account: bytes
     participant: int | None
     bank: str
     name: str = ""
-    """In the directory of the viewer's bank; empty where nobody is to know, or has asked."""
+    """The payee's name in the directory of the viewer's bank. Empty if hidden or not requested."""
 
 
 @dataclass(frozen=True, slots=True)
 class Waited:
-    """A payment that began to wait for money or for a person."""
+    """The digest and final outcome of a payment that was held for review or queued for funds."""
 
     digest: bytes
     ended: Place | None
-    """Its final outcome; None while it waits."""
+    """Position of the final outcome, or None while the payment is pending."""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One payment as one of its accounts saw it."""
+    """One line of an account's history: a payment from that account's point of view."""
 
     place: Place
     time_ms: int
-    """Of its block."""
+    """The block's timestamp."""
     account: bytes
     other: Party | None
-    """Who paid, or was paid; None for an issue."""
+    """The counterparty, or None for an issuance."""
     asset: Asset
     moved_minor: int
-    """What the account's balance changed by: negative when money left, 0 when nothing moved."""
+    """The change in the account's balance: negative for a debit, and 0 if no funds moved."""
     balance_minor: int
-    """Afterwards."""
+    """The balance after this payment."""
     asked_minor: int
-    """What the payment was about."""
+    """The requested amount."""
     status: EntryStatus
     reason: RejectReason | None
     cause: int
-    """See `network.proofs.receipts.Cause`."""
+    """What triggered this outcome, as a `Cause` value."""
     id: bytes
     reference: str | None = None
     findings: tuple[Finding, ...] = ()
     request: bytes | None = None
-    """What it names: a payment request by its commitment, or by its root a message that both banks have."""
+    """The commitment of the payment request, or the root of the interbank message, that it refers
+    to.
+    """
     refunds: Place | None = None
-    """The payment that it gives back."""
+    """Position of the payment that this one refunds."""
     waited: Waited | None = None
-    """Of an outcome that says that the payment waits: what became of it."""
+    """For a held or queued payment, its digest and final outcome."""
 
 
 @dataclass(frozen=True, slots=True)
 class KnownPayment:
-    """One outcome in ledger order, of any kind."""
+    """The outcome of one transaction of any kind, as recorded on the ledger."""
 
     place: Place
     time_ms: int
     kind: int
-    """The tag of its kind: `network.wire.transactions`."""
+    """The wire tag of the transaction's kind."""
     payer: Party
     payee: Party | None
     asset: Asset | None
@@ -94,16 +96,18 @@ class KnownPayment:
     reference: str | None = None
     findings: tuple[Finding, ...] = ()
     request: bytes | None = None
-    """What it names: a payment request by its commitment, or by its root a message that both banks have."""
+    """The commitment of the payment request, or the root of the interbank message, that it refers
+    to.
+    """
     refunds: Place | None = None
-    """The payment that it gives back."""
+    """Position of the payment that this one refunds."""
     waited: Waited | None = None
-    """Of an outcome that says that the payment waits: what became of it."""
+    """For a held or queued payment, its digest and final outcome."""
 
 
 @dataclass(frozen=True, slots=True)
 class AsOf:
-    """Up to where the books had come when they answered: one snapshot for everything in the answer."""
+    """The height and time of the block that a query result reflects."""
 
     height: int
     time_ms: int
@@ -111,29 +115,29 @@ class AsOf:
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """Some of what was asked for, and how to go on."""
+    """One page of query results, with the cursor for the next page."""
 
     lines: tuple[T, ...]
     as_of: AsOf
     next: Place | None
-    """Ask again from here for more; None: that was all."""
+    """Cursor for the next page, or None on the last page."""
     searched_to: Place | None = None
-    """A search that looked at as much as one answer may, and came this far."""
+    """The position at which the search stopped, if it reached its scan limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """What an account held of an asset."""
+    """An account's balance in one asset."""
 
     asset: Asset
     balance_minor: int
     since: Place | None
-    """The payment after which it was so; None: it never held any."""
+    """Position of the account's last payment in this asset, or None if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """An account's period in one asset: opening + came in - went out = closing."""
+    """An account's statement totals for one asset and period: opening + in - out = closing."""
 
     asset: Asset
     opening_minor: int
@@ -147,19 +151,19 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class KnownAccount:
-    """An account and what its bank has said of it."""
+    """An existing account, with its bank, serial number and tier."""
 
     account: bytes
     participant: int
     bank: str
     serial: int
-    """0 is the bank's root account."""
+    """The account's sequence number within its bank. The root account has 0."""
     tier: int
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A balance at a time, for a line over a day or a year."""
+    """One point in a balance chart."""
 
     time_ms: int
     balance_minor: int
@@ -167,112 +171,115 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class Refusals:
-    """Payments that did not settle, by reason."""
+    """The count and total of the payments that did not settle, for one reason and asset."""
 
     reason: RejectReason
     asset: Asset | None
-    """None for a code that does not exist, and for what pays nothing."""
+    """None for an invalid asset code or a transaction that is not a payment."""
     payments: int
     asked_minor: int
     usual: float
-    """How many there were in the same part of a day, on average of the seven days before."""
+    """Baseline: the average count for the same time of day over the previous seven days."""
 
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """What one bank sent and received of one asset. The words are those of the Basel Committee's monitoring tools for intraday
-    liquidity (BCBS 248)."""
+    """One bank's payment flows in one asset, in the terms of BCBS 248 (intraday liquidity
+    monitoring).
+    """
 
     participant: int
     bank: str
     asset: Asset
     in_minor: int
-    """Gross payments received, those between accounts of the bank included, as in `out_minor`."""
+    """Gross payments received. Like `out_minor`, it includes payments within the bank."""
     out_minor: int
     payments: int
-    """Sent."""
+    """Number of payments sent."""
     refused: int
     liquidity_max_minor: int
-    """Daily maximum liquidity usage: the most by which payments sent ever exceeded those received since the period began."""
+    """Daily maximum liquidity usage: the peak net outflow since the period began."""
     timed: int
-    """Time-specific obligations that were met: settled by the time that the payer had named."""
+    """Number of time-specific obligations that settled by the payer's deadline."""
     timed_minor: int
     missed: int
-    """Those that were not."""
+    """Number of time-specific obligations that missed their deadline."""
 
     @property
     def net_minor(self) -> int:
-        """Received less sent."""
+        """The amount received minus the amount sent."""
         return self.in_minor - self.out_minor
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """What a bank holds of an asset over all its accounts."""
+    """A bank's total balance in one asset across all its accounts."""
 
     participant: int
     bank: str
     asset: Asset
     balance_minor: int
     own_minor: int
-    """In the bank's own account."""
+    """The balance of the bank's root account."""
 
     @property
     def customers_minor(self) -> int:
-        """In all other accounts, and what waits."""
+        """The total in all accounts except the root account, including funds reserved for held
+        payments.
+        """
         return self.balance_minor - self.own_minor
 
 
 @dataclass(frozen=True, slots=True)
 class Supply:
-    """How much there is of an asset."""
+    """The total supply of an asset, with its issuer and supply cap."""
 
     asset: Asset
     participant: int
     bank: str
-    """Who issues it."""
+    """Name of the issuing bank."""
     issued_minor: int
     with_issuer_minor: int
-    """What the issuer's own accounts hold of it."""
+    """The amount held in the issuer's accounts."""
     fresh_minor: int
-    """What was issued since the time that was asked for."""
+    """The amount issued since the requested time."""
     cap_minor: int
-    """How much there may ever be."""
+    """The supply cap."""
 
     @property
     def circulating_minor(self) -> int:
-        """What all others hold."""
+        """The amount held outside the issuer's accounts."""
         return self.issued_minor - self.with_issuer_minor
 
 
 @dataclass(frozen=True, slots=True)
 class Quarter:
-    """What settled within a quarter of an hour: added up over the day it is the throughput."""
+    """The payments settled in one 15-minute interval, used to chart intraday throughput."""
 
     time_ms: int
-    """When it began."""
+    """Start of the interval."""
     settled_minor: int
     payments: int
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """How much of its limit for 24 hours an account has used."""
+    """An account's usage of its rolling 24-hour limit in one asset."""
 
     party: Party
     asset: Asset
     used_minor: int
-    """As the rule counts it: in whole hours, and so over up to 25."""
+    """The amount sent in the window. The rule counts whole hours, so the window spans up to 25."""
     limit_minor: int | None
-    """None: no limit is set, so nothing may leave."""
+    """The 24-hour limit. None means that no limit is set, so the account cannot send."""
     cap_minor: int | None
-    """What one payment may be."""
+    """The per-payment limit."""
     headroom_minor: int
-    """The largest payment that the rules would let pass now; the balance may be less."""
+    """The largest payment that the AML rules would allow now. The balance may be lower."""
 
 
 class Decided(StrEnum):
-    """What people can change while the network runs."""
+    """The kinds of settings that a governance change can modify."""
 
     LIMIT = "limit"
     TIER = "tier"
@@ -282,86 +289,92 @@ class Decided(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """One thing that was changed: what, what it was before, and what it is since."""
+    """One setting modified by a governance change, with its old and new values."""
 
     kind: Decided
     since_height: int
-    """The first block in which it holds."""
+    """The first block in which the new value applies."""
     asset: Asset | None = None
-    """Of a limit, and the asset that was added."""
+    """The asset that a limit applies to, or the asset that was added."""
     rule: int = 0
-    """Of a limit: the number of its AML rule."""
+    """For a limit, the number of its AML rule."""
     tier: int = 0
-    """Of a limit: for accounts of which tier."""
+    """For a limit, the account tier that it applies to."""
     account: Party | None = None
-    """Whose tier it is."""
+    """For a tier change, the affected account."""
     role: str = ""
     before: int | None = None
-    """Minor units of a limit, an account's tier; None: there was none."""
+    """The previous limit (in minor units) or tier, or None if there was none."""
     after: int | None = None
-    """The same; of a new asset how much of it there may be."""
+    """The new limit or tier. For a new asset, its supply cap."""
     holder_before: Party | None = None
-    """Who had the role; None: nobody had been given it."""
+    """The previous holder of the role, or None if it was unassigned."""
     holder: Party | None = None
-    """Who has the role, or may issue the asset."""
+    """The new holder of the role, or the issuer of the new asset."""
     after_ms: int = 0
-    """Of a successor: how long the governor must have given no sign of life."""
+    """For a successor, how long the governor must be inactive before the successor can take
+    over.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class SignedChange:
-    """One signed transaction with all that it changed."""
+    """One signed governance transaction and all the settings that it changed."""
 
     place: Place
     time_ms: int
     account: Party
-    """Whose keys signed."""
+    """The account that signed the change."""
     keys: tuple[bytes, ...]
-    """Those that signed it."""
+    """The public keys that signed the change."""
     id: bytes
     decisions: tuple[Decision, ...]
-    """Without those that the viewer may not know of. Empty: a sign of life of the governor."""
+    """The changed settings that the viewer may see. Empty for a governor's heartbeat."""
 
 
 class MemberState(StrEnum):
-    """How a member's node is, as it said itself."""
+    """The health of a validator's node, based on its own status reports."""
 
     LEVEL = "level"
-    """It answers, and has the newest blocks."""
+    """The node responds and is up to date."""
     BEHIND = "behind"
-    """It answers, and others have newer blocks."""
+    """The node responds, but other nodes have newer blocks."""
     HALTED = "halted"
-    """It answers, and has stopped by itself."""
+    """The node responds, but has halted itself."""
     SILENT = "silent"
-    """It does not answer."""
+    """The node does not respond."""
     UNKNOWN = "unknown"
-    """Nobody has asked it yet."""
+    """The node has not been polled yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class VotingMember:
-    """A member that votes in this epoch."""
+    """A validator in the current epoch, with its latest vote and its node's status."""
 
     id: int
     name: str
     participant: int
     bank: str
     last_vote: AsOf | None
-    """The newest block that it signed, as far as certificates show: a quorum's first votes are enough for one, so a member that is well may
-    be in none of the last ones, which is None."""
+    """The latest block that it signed, or None if it is in no recent quorum certificate.
+
+    A certificate contains only the first votes to arrive, so a healthy validator may be missing.
+    """
     state: MemberState
     height: int | None
-    """Of its last block, when it last answered."""
+    """Height of the node's latest block when it last responded."""
     behind: int
-    """How many blocks others had more then."""
+    """Number of blocks by which it trailed the other nodes at that time."""
     answered_ms: int | None
-    """When it last answered; None: never."""
+    """Time of its last response, or None if it has never responded."""
     sentence: str
-    """Why it does not answer, or has halted; empty: it is well."""
+    """Why the node is unreachable or has halted. Empty if it is healthy."""
 
     @property
     def is_up(self) -> bool:
-        """Whether it takes part. Where nobody asked, its votes tell."""
+        """Whether the validator is healthy. If its node has not been polled, recent votes
+        decide.
+        """
         if self.state is MemberState.UNKNOWN:
             return self.last_vote is not None
         return self.state is MemberState.LEVEL
@@ -369,7 +382,7 @@ class VotingMember:
 
 @dataclass(frozen=True, slots=True)
 class OpenAlarm:
-    """What a person must look at."""
+    """An unresolved alert that requires an operator's attention."""
 
     kind: str
     since_ms: int
@@ -380,25 +393,25 @@ class OpenAlarm:
 
 @dataclass(frozen=True, slots=True)
 class Ruled:
-    """What somebody decided about a payment that waits."""
+    """A reviewer's decision on a held payment."""
 
     place: Place
     time_ms: int
     officer: Party
-    """The account that signed it."""
+    """The reviewer's account, which signed the decision."""
 
 
 @dataclass(frozen=True, slots=True)
 class Usual:
-    """What a payer sent of one asset in the days before, as far as one answer looks back."""
+    """A summary of a payer's recent payments in one asset, for comparison with a held payment."""
 
     payments: int
     days: int
     largest_minor: int
     typical_minor: int
-    """The median."""
+    """The median amount."""
     to_this_payee: int
-    """How many of them went to the payee of the payment that waits."""
+    """Number of these payments that went to the payee of the held payment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -421,27 +434,27 @@ class PayerActivity:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A payment that waits for a person, or did."""
+    """A review case: a payment that is or was held for manual review."""
 
     payment: KnownPayment
-    """As it began to wait."""
+    """The payment as recorded when it was held."""
     digest: bytes
-    """What a decision names."""
+    """The transaction digest, which a reviewer's decision refers to."""
     until_ms: int
-    """If nobody has decided by then, it ends and the money is free again."""
+    """Review deadline. Without a decision by then, the payment ends and its funds are returned."""
     ended: KnownPayment | None
-    """Its final outcome; None while it waits."""
+    """The final outcome, or None while the payment is held."""
     decisions: tuple[Ruled, ...]
-    """Oldest first."""
+    """The reviewers' decisions, oldest first."""
     usual: Usual | None
-    """For those who decide, and who supervise."""
+    """The payer's typical activity. Set only for reviewers and supervisors."""
     since_held: tuple[PayerActivity, ...] | None = None
     """For reviewers and supervisors, while the payment is held."""
 
 
 @dataclass(frozen=True, slots=True)
 class CasePage:
-    """One page of cases, oldest first."""
+    """One page of review cases, oldest first."""
 
     cases: tuple[Case, ...]
     total: int
@@ -451,4 +464,4 @@ class CasePage:
 
 
 Payment = KnownPayment
-"""Its name in earlier releases."""
+"""Alias for the name used in earlier releases."""

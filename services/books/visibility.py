@@ -1,7 +1,8 @@
-"""Who sees what of the books. The one table, and the type of whoever asks.
+"""Visibility rules of the books service: which viewer may see which details of a payment.
 
-The payee's side sees what was settled. Why a payment was rejected or waits, and what a rule saw, is for the payer's bank and the
-supervisor: no word of it may tip off a customer, neither in an answer nor by what a search finds.
+The payee's side sees only settled payments. AML findings, and the AML reason why a payment was
+rejected or held, are visible only to the payer's bank and the supervisor. Neither a response nor a
+search result may tip off a customer.
 """
 
 from collections.abc import Mapping
@@ -14,10 +15,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 
 class Side(StrEnum):
-    """How somebody stands to one payment. Of several, the first one here counts."""
+    """A viewer's relationship to a payment. If several apply, the first in this order is used."""
 
     SUPERVISOR = "supervisor"
-    """Whose token reads everything."""
+    """A token that may read everything."""
     PAYER_BANK = "payer's bank"
     PAYER = "payer"
     """A token bound to the payer's account."""
@@ -28,26 +29,30 @@ class Side(StrEnum):
 
 
 class Shown(StrEnum):
-    """What there is to see of a payment."""
+    """A detail of a payment that can be shown or hidden."""
 
     SETTLED = "settled"
-    """That it settled: place, time, both accounts, asset, amount, id, the own balance after it."""
+    """A settled payment: position, time, both accounts, asset, amount, id and the viewer's new
+    balance.
+    """
     UNSETTLED = "unsettled"
-    """That it was ordered and did not settle, and why, if no AML rule said so: too little money, an unknown payee."""
+    """A payment that did not settle, with any non-AML reason, such as insufficient funds."""
     WAITS = "waits"
-    """That it waits for a person, and until when. Which rule asked is told by the findings alone."""
+    """That the payment is held for review, and until when. Only the findings reveal the rule."""
     RULED = "ruled"
-    """That an AML rule stopped it, and which."""
+    """That an AML rule rejected the payment, and which rule."""
     FINDINGS = "findings"
-    """What AML rules saw, with their numbers."""
+    """The AML findings, including their amounts."""
     RECEIPT = "receipt"
-    """The receipt, which holds the findings as well."""
+    """The full receipt, which includes the findings."""
     REDACTED_RECEIPT = "redacted receipt"
-    """The receipt, if it can be issued without findings and names no AML rule (`receipt_redaction`)."""
+    """The receipt, if it can be issued without findings and does not name an AML rule."""
     NOTICE = "notice"
-    """What a fraud model said of it, why, and people's verdicts. Asked for by itself (`queries.fraud_alerts`): in no stream, webhook or file."""
+    """The fraud score, its reasons and dispositions. Never included in streams, webhooks or
+    exports.
+    """
     REFERENCE = "reference"
-    """What the payer's bank has noted beside it."""
+    """The payment reference stored by the payer's bank."""
 
 
 SEEN: Final[Mapping[Side, frozenset[Shown]]] = MappingProxyType(
@@ -72,39 +77,43 @@ RULED: Final = frozenset(
         RejectReason.MISSING_RULE,
     }
 )
-"""Reasons that an AML rule gave."""
+"""The rejection reasons that come from AML rules."""
 
 
 @dataclass(frozen=True, slots=True)
 class Viewer:
-    """Whoever asks, as his token or certificate says."""
+    """The authenticated caller of a query, with the read access that their token or certificate
+    grants.
+    """
 
     name: str
     everything: bool = False
     participant: int | None = None
-    """All accounts of this bank, unless `accounts` names some."""
+    """Grants access to all of this bank's accounts, unless `accounts` is set."""
     accounts: frozenset[bytes] = frozenset()
-    """These accounts alone."""
+    """If not empty, restricts access to these accounts."""
 
     @property
     def bank(self) -> int | None:
-        """The bank whose accounts are all his to see."""
+        """The bank whose accounts the viewer may all read, or None."""
         return None if self.accounts else self.participant
 
     @property
     def is_customer(self) -> bool:
-        """Whether he sees single accounts alone."""
+        """Whether the viewer is restricted to specific accounts."""
         return bool(self.accounts) and not self.everything
 
     @property
     def sees_nothing(self) -> bool:
-        """Whether no account is his at all."""
+        """Whether the viewer has access to no accounts."""
         return not (self.everything or self.accounts or self.participant is not None)
 
     def side(
         self, payer: bytes, payer_bank: int | None, payee: bytes | None, payee_bank: int | None
     ) -> Side:
-        """How he stands to a payment. A bank is None where nobody knows the account."""
+        """Return the viewer's relationship to a payment. A bank argument is None for an unknown
+        account.
+        """
         if self.everything:
             return Side.SUPERVISOR
         if self.bank is not None and self.bank == payer_bank:
@@ -116,6 +125,6 @@ class Viewer:
         return Side.PAYEE if payee in self.accounts else Side.NOBODY
 
     def owns(self, account: bytes, participant: int | None) -> bool:
-        """Whether he may ask for this account's history at all."""
+        """Return whether the viewer may read this account's history."""
         ours = self.bank is not None and self.bank == participant
         return self.everything or ours or account in self.accounts

@@ -1,4 +1,7 @@
-"""`tallystick web3 run`: a process of its own that answers from the books' database. Any number of them may run."""
+"""Entry point of `tallystick web3 run`, which serves Ethereum JSON-RPC from the books database.
+
+Any number of these processes can run at the same time.
+"""
 
 import asyncio
 import time
@@ -35,12 +38,15 @@ from tallystick.wallet.transport.network_file import NetworkFile
 
 
 class DoorServer:
-    """The web3 server at its address."""
+    """The HTTPS and WebSocket server for Ethereum JSON-RPC."""
 
     def __init__(
         self, config: BooksConfig, source: Path, database: Database, host: str, port: int
     ) -> None:
-        """`source`: the configuration's file. `OperationalError` names the file that cannot be used."""
+        """Build the server from the configuration loaded from `source`.
+
+        Raises `OperationalError` naming any file that cannot be used.
+        """
         try:
             genesis = NetworkFile.load(config.network).genesis
         except BadFile as error:
@@ -81,7 +87,7 @@ class DoorServer:
 def run_door(
     config: BooksConfig, source: Path, host: str, port: int, ready: Callable[[str], None]
 ) -> int:
-    """Answer until SIGTERM. The exit code."""
+    """Run the web3 server until SIGTERM and return the exit code."""
     configure_logging("web3", config.log_level)
 
     async def build() -> Supervisor:
@@ -101,10 +107,10 @@ def run_door(
 
 
 async def _nothing() -> None:
-    """The database opens with its first use."""
+    """Do nothing: the database connects on first use."""
 
 
 async def _never() -> str:
-    """Nothing here can halt: there is no vote to keep safe."""
+    """Wait forever. Unlike a validator, this server has no votes to protect and never halts."""
     await asyncio.Event().wait()
     return ""

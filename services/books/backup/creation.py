@@ -27,7 +27,7 @@ from tallystick.services.personal_data.tables import KEYS_OF
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """Where a new backup is."""
+    """The location of a new backup and of its key file."""
 
     folder: Path
     keys_file: Path | None
@@ -86,7 +86,9 @@ def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | No
 
 
 def identity_of(connection: Connection) -> tuple[bytes | None, bytes | None]:
-    """Return the genesis hash and the store secret of a store, as far as it has them."""
+    """Return a store's genesis hash and store secret. Either is None if the store does not have
+    it.
+    """
     tables = inspect(connection).get_table_names()
     network, secret = (
         connection.scalar(select(column).limit(1)) if column.table.name in tables else None
@@ -101,4 +103,4 @@ def _copy_keys(keys: Keys, path: Path, secret: bytes) -> None:
     sync_file(path)
     sync_folder(path.parent)
     with open_key_backup(path, secret):
-        pass  # it is intact, and belongs to this store
+        pass  # opening it verifies that it is intact and belongs to this store

@@ -1,4 +1,4 @@
-"""The manifest of a backup of the books. It is written last, so it marks a complete backup."""
+"""The manifest of a books backup. It is written last, so its presence marks a complete backup."""
 
 import hashlib
 from pathlib import Path
@@ -16,7 +16,7 @@ STORE_FILES: Final[dict[Engine, str]] = {"sqlite": "books.sqlite", "postgresql":
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """What a backup contains."""
+    """Describes the contents of a backup and their checksums."""
 
     format: int
     created_at: str
@@ -26,8 +26,10 @@ class Manifest(msgspec.Struct, frozen=True):
     engine: Engine
     store_sha256: str
     store_secret: bytes | None
-    """A copy of the store's own, to check the keys before the store is restored. None for the
-    store of a release that had no key database."""
+    """A copy of the store secret, used to verify the keys before the store is restored.
+
+    None for a store from a release that had no key database.
+    """
     keys_file: str | None
     """Absolute, or relative to the backup's folder."""
     keys_sha256: str | None
@@ -43,14 +45,18 @@ def read_manifest(folder: Path) -> Manifest:
     path = folder / FILE
     if not path.is_file():
         inside = sorted(folder.glob(f"books-*/{FILE}"))
-        hint = f"; name one of the backups in it, such as {inside[-1].parent}" if inside else ""
-        raise OperationalError(f"{folder} is not a backup of the books: it has no {FILE}{hint}")
+        hint = (
+            f"; specify one of the backups inside it, such as {inside[-1].parent}" if inside else ""
+        )
+        raise OperationalError(f"{folder} is not a books backup: it has no {FILE}{hint}")
     try:
         manifest = msgspec.json.decode(path.read_bytes(), type=Manifest)
     except msgspec.DecodeError as error:
         raise OperationalError(f"{path} is not the manifest of a books backup: {error}") from None
     if manifest.format > FORMAT:
-        raise OperationalError(f"{folder} was written by a newer release; restore it with that one")
+        raise OperationalError(
+            f"{folder} was written by a newer release; use that release to restore it"
+        )
     return manifest
 
 

@@ -55,7 +55,7 @@ _DROPS: Final = text(
 
 
 class PostgresStore:
-    """Implements `stores.Store`."""
+    """Backs up and restores a store in PostgreSQL. Implements `Store`."""
 
     engine: Final[Engine] = "postgresql"
 

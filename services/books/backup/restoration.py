@@ -38,15 +38,15 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What to restore from."""
+    """The backup to restore, and the restore options."""
 
     folder: Path
     keys_file: Path | None = None
-    """A key backup to use instead of the one that the manifest names; it may be a later one."""
+    """A key backup to use instead of the one in the manifest. It may be more recent."""
     erased: Collection[PersonId] = ()
-    """Further ids to erase, from erasure certificates."""
+    """Additional person ids to erase, taken from erasure certificates."""
     keys_only: bool = False
-    """Keep the current store."""
+    """Restore only the keys, and keep the current store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ async def restore(
     """
     store, manifest = store_at(url), read_manifest(source.folder)
     if manifest.network != genesis_hash(genesis).hex():
-        raise OperationalError(f"{source.folder} is a backup of the books of another network")
+        raise OperationalError(f"{source.folder} is a backup from a different network")
     previous, knew = await asyncio.to_thread(_put_back, store, vault, manifest, source)
     books = Books(open_database(url), genesis, vault=vault)
     try:
@@ -106,8 +106,8 @@ def _put_back(
                 _merge_keys(vault, backup, has_keys)
             elif not is_paired:
                 raise OperationalError(
-                    f"neither this store's key database nor the backup's {manifest.keys_file}"
-                    " exists. Name this or any later key backup with --keys"
+                    f"neither this store's key database nor the backup's {manifest.keys_file} "
+                    "exists. Specify this or any later key backup with --keys"
                 )
             vault.begin(secret)
             key_reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
@@ -116,7 +116,7 @@ def _put_back(
 
 
 def _keys_file(manifest: Manifest, source: Source) -> Path | None:
-    """Return the key backup to merge; None if it has been deleted, as old ones must be."""
+    """Return the key backup to merge, or None if it was deleted, as old key backups must be."""
     if source.keys_file is not None:
         source.keys_file.stat()
         return source.keys_file
@@ -127,7 +127,7 @@ def _keys_file(manifest: Manifest, source: Source) -> Path | None:
 
 
 def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[PersonId] | None:
-    """Return the erasure log of the current store; None if that store is lost."""
+    """Return the erasure log of the current store, or None if that store is lost."""
     _, current = store.peek(identity_of) or (None, None)
     if current is not None and current == secret:
         return store.peek(_erasure_log)
@@ -135,8 +135,8 @@ def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[Pers
         raise OperationalError("--keys-only requires the store that the backup was made from")
     if current is not None and store.peek(_has_records):
         raise OperationalError(
-            "the current store is not the one that the backup was made from, and it has records of"
-            " its own. Check --config, or move that store away first"
+            "the current store is not the one that the backup was made from, and it contains "
+            "records. Check --config, or move that store away first"
         )
     return None
 

@@ -33,7 +33,7 @@ _SUFFIXES: Final = ("-wal", "-shm", "-journal", "")
 
 
 class SqliteStore:
-    """Implements `stores.Store`."""
+    """Backs up and restores a store in a SQLite file. Implements `Store`."""
 
     engine: Final[Engine] = "sqlite"
 
@@ -73,7 +73,7 @@ class SqliteStore:
                 self._require_idle()
                 yield
             finally:
-                if self._marker.stat().st_size == 0:  # the store is whole: old or new
+                if self._marker.stat().st_size == 0:  # the store is complete, whether old or new
                     self._marker.unlink()
                     sync_folder(self._path.parent)
 
@@ -81,7 +81,8 @@ class SqliteStore:
         draft = self._sibling(".draft")
         try:
             self._write_draft(path, draft)
-            # The marker names where the previous store goes, so a second run uses the same place.
+            # The marker records where the previous store is moved, so a second run uses the same
+            # path.
             suffix = self._marker.read_text() or f".replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
             self._write_marker(suffix)
             is_kept = self._sibling(suffix).exists()
@@ -100,7 +101,10 @@ class SqliteStore:
         return self._sibling(suffix) if self._sibling(suffix).exists() else None
 
     def _require_idle(self) -> None:
-        """Every open connection to a database in WAL mode holds a shared lock on its file."""
+        """Raise `OperationalError` if another process has the store open.
+
+        In WAL mode every open connection holds a shared lock on the file.
+        """
         if not self._path.exists():
             return
         try:
@@ -140,7 +144,7 @@ class SqliteStore:
 
 
 def sync_file(path: Path) -> None:
-    """Make a file's content durable."""
+    """Flush a file's contents to disk."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
 

@@ -15,7 +15,9 @@ T = TypeVar("T")
 
 
 class Store(Protocol):
-    """A store as a whole. Every method raises `OperationalError` if it fails."""
+    """Backup and restore operations on a whole store. Every method raises `OperationalError` on
+    failure.
+    """
 
     @property
     def engine(self) -> Engine: ...

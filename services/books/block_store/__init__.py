@@ -1,1 +1,1 @@
-"""The blocks that the books have received, kept as they came: for rebuilds, and for receipts of any age."""
+"""The block store: certified blocks as received, kept for rebuilds and for receipts of any age."""

@@ -1,7 +1,9 @@
-"""The blocks as nodes gave them, which the books keep for ever: tables are made anew from them, and receipts of every payment.
+"""Permanent storage for the block ranges received from nodes, used to rebuild tables and build
+receipts.
 
-Each run stands compressed under the height of its last block, with the certificate that covers all of it; who voted when stands in
-`EPOCHS`. So neither asks a node again. Decided here: how runs are kept. Not here: whether they are true (`checking`).
+Each range is stored compressed under the height of its last block, with the quorum certificate that
+covers it. `EPOCHS` stores the validator sets, so neither use needs a node. The caller must verify
+blocks before storing them.
 """
 
 import zlib
@@ -18,16 +20,18 @@ from tallystick.services.books.certified_block import Block, CheckedRun, blocks_
 from tallystick.services.books.tables import EPOCHS, RECORDS
 
 try:
-    from isal.isal_zlib import compress  # zlib's format in a sixth of its time
+    from isal.isal_zlib import compress  # zlib format, six times as fast
 except ImportError:
     from zlib import compress
 
 _LEVEL: Final = 2
-"""Signatures and hashes do not shrink: zlib's highest level saves a twentieth more, and takes three times as long."""
+"""Signatures and hashes do not compress. The highest level saves 5% more but takes three times as
+long.
+"""
 
 
 def keep_runs(connection: Connection, runs: Sequence[CheckedRun]) -> None:
-    """Add runs, in the transaction that writes their blocks' rows."""
+    """Store verified block ranges, in the same transaction that writes their derived rows."""
     rows = [
         {
             "last": run.blocks[-1].header.height,
@@ -44,14 +48,16 @@ def keep_runs(connection: Connection, runs: Sequence[CheckedRun]) -> None:
 
 
 def keep_other_run(connection: Connection, run: BlockRun) -> None:
-    """Keep the evidence of another history, which the members have certified as well, out of the way: under the negative of its heights."""
+    """Store a conflicting certified block range as evidence of a fork, under negated heights."""
     first, last = run.blocks[0].header.height, run.blocks[-1].header.height
     data = compress(BLOCK_RUN.encode(run), _LEVEL)
     connection.execute(insert(RECORDS).values(last=-last, first=-first, data=data))
 
 
 def record_run(connection: Connection, height: int) -> BlockRun:
-    """The run that holds the block of this height. `Refused(NOT_FOUND)` if the books have none."""
+    """Return the stored range that contains block `height`. Raises `Refused(NOT_FOUND)` if there is
+    none.
+    """
     columns = RECORDS.c
     found = connection.execute(
         select(columns.first, columns.data)
@@ -60,12 +66,14 @@ def record_run(connection: Connection, height: int) -> BlockRun:
         .limit(1)
     ).one_or_none()
     if found is None or not 0 < found.first <= height:
-        raise Refused(RejectReason.NOT_FOUND, f"The books do not hold block {height}.")
+        raise Refused(RejectReason.NOT_FOUND, f"The books service does not have block {height}.")
     return BLOCK_RUN.decode_own(zlib.decompress(found.data))
 
 
 def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
-    """The blocks from this height on that were kept together with it; none beyond the last one."""
+    """Return the blocks from `height` to the end of its stored range, or none if it is not
+    stored.
+    """
     try:
         run = record_run(connection, height)
     except Refused:
@@ -74,7 +82,7 @@ def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
 
 
 def steps_to(connection: Connection, epoch: int) -> tuple[EpochStep, ...]:
-    """The changes of members from genesis to this epoch."""
+    """Return the validator set changes from genesis up to this epoch."""
     found = connection.execute(
         select(EPOCHS.c.step).where(EPOCHS.c.epoch <= epoch).order_by(EPOCHS.c.epoch)
     )

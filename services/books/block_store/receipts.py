@@ -1,8 +1,9 @@
-"""Receipts of every payment for ever, from the blocks that the books keep: the same as a node's, and no node is asked.
+"""Builds the receipt of any past payment from the stored blocks, without contacting a node.
 
     receipt = receipt_at(connection, Place(48_210, 17))
 
-A block that is not the last of its run is anchored in the last one's history, as a node does it for blocks that were certified together.
+The receipts are the same as a node's. A block that is not the last of its range is proven through
+the last block's history tree, as a node does for blocks that were certified together.
 """
 
 from sqlalchemy import Connection, select
@@ -27,12 +28,16 @@ from tallystick.services.books.tables import GENERATIONS, tables_of
 
 
 def receipt_at(connection: Connection, place: Place) -> Receipt:
-    """The receipt of the transaction at a place. `Refused(NOT_FOUND)` if there is none."""
+    """Return the receipt of the transaction at a position. Raises `Refused(NOT_FOUND)` if there is
+    none.
+    """
     return Receipts(connection).at(place)
 
 
 class Receipts:
-    """For whoever wants many: those of one block, or of neighbouring blocks, cost little more than one if they are asked for in order."""
+    """Builds many receipts efficiently by caching the current block. Request them in ledger
+    order.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -40,7 +45,7 @@ class Receipts:
         self._block: _Block | None = None
 
     def at(self, place: Place) -> Receipt:
-        """See `receipt_at`."""
+        """Return the receipt of the transaction at a position. See `receipt_at`."""
         block = self._block
         if block is None or block.proof.header.height != place.height:
             block = self._block = self._opened(place.height)
@@ -51,23 +56,23 @@ class Receipts:
         return block.receipt(place.index, self._body(began))
 
     def block_proof(self, height: int) -> BlockProof:
-        """Return what all receipts of a block share: the proof that the members certified it."""
+        """Return the proof that a block was certified, which all its receipts share."""
         return self._opened(height).proof
 
     def _began_at(self, digest: bytes) -> Place:
-        """Return where a payment began to wait, whose end is what somebody wants a receipt of."""
+        """Return the position at which the held payment with this digest was first ordered."""
         current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
         waits = tables_of(self._connection.execute(current).scalar_one()).waits.c
         began = select(waits.position).where(waits.digest == digest)
         return place_at(self._connection.execute(began).scalar_one())
 
     def _body(self, place: Place) -> bytes:
-        """Return the signed bytes of the transaction that was ordered at this place."""
+        """Return the signed bytes of the transaction at this position."""
         run = record_run(self._connection, place.height)
         return run.blocks[place.height - _first(run)].bodies[place.index]
 
     def block(self, height: int) -> BlockProof:
-        """What proves a block that the books have."""
+        """Return the proof that a stored block was certified."""
         return self._opened(height).proof
 
     def _opened(self, height: int) -> "_Block":
@@ -83,7 +88,7 @@ class Receipts:
 
 
 class _Block:
-    """One block with its trees."""
+    """A block with the Merkle trees of its transactions and outcomes."""
 
     def __init__(self, block: RunBlock, proof: BlockProof) -> None:
         self.proof = proof
@@ -92,18 +97,22 @@ class _Block:
         self._outcomes = Tree(leaf_hashes(block.outcomes))
 
     def ordered(self, index: int) -> bytes | None:
-        """Return the signed bytes behind this outcome; None if it ends a payment that an earlier block ordered."""
+        """Return the signed transaction for this outcome, or None if an earlier block ordered
+        it.
+        """
         if not 0 <= index < len(self._block.outcomes):
             height = self.proof.header.height
-            raise Refused(RejectReason.NOT_FOUND, f"Block {height} has no transaction {index}.")
+            raise Refused(
+                RejectReason.NOT_FOUND, f"Block {height} has no transaction at index {index}."
+            )
         return self._block.bodies[index] if index < len(self._block.bodies) else None
 
     def digest_of(self, index: int) -> bytes:
-        """Return the digest of the transaction that this outcome is about."""
+        """Return the digest of the transaction to which this outcome belongs."""
         return OUTCOME.decode_own(self._block.outcomes[index]).digest
 
     def receipt(self, index: int, body: bytes) -> Receipt:
-        """Return the receipt of this outcome; `body`: the signed bytes of its transaction."""
+        """Return the receipt of this outcome. `body` is the signed transaction."""
         block, own = self._block, index < len(self._block.bodies)
         paths = self._bodies.path(index) if own else (), self._outcomes.path(index)
         findings = block.findings[index] if own and block.findings else b""
@@ -116,7 +125,9 @@ def _first(run: BlockRun) -> int:
 
 
 def _anchor(run: BlockRun, height: int) -> Anchor | None:
-    """How the run's last block covers this one; None if it is that block."""
+    """Return the proof linking a block to the last block of its range, or None if it is the last
+    block.
+    """
     last = run.blocks[-1]
     size = last.header.height
     if height == size:

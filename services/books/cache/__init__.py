@@ -1,1 +1,3 @@
-"""Answers of the books that are kept for a while, in this process and in a Redis that several servers share."""
+"""The query cache of the books service: in-process, with an optional Redis shared between
+servers.
+"""

@@ -1,7 +1,8 @@
-"""Seals what leaves for Redis, so that whoever can read or write there learns nothing and changes nothing.
+"""Encrypts cache entries, so that access to Redis is not enough to read or forge them.
 
-The key follows from a secret that the servers share and names the format of the entries, the release and the network: an entry of
-others does not open. Each is bound to the name that it lies under, so none can be moved. What does not open is a miss.
+The key is derived from a secret that the servers share, together with the entry format, the release
+and the network, so entries from any other cannot be decrypted. Each entry is bound to its Redis key
+and cannot be moved. An entry that fails to decrypt is a cache miss.
 """
 
 from hashlib import blake2b
@@ -14,23 +15,25 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 FORMAT: Final = 2
-"""Of an entry's content. A change of it makes all older entries misses."""
+"""Version of the entry format. Changing it turns all older entries into misses."""
 PREFIX: Final = b"tallystick-books:"
 _NONCE_BYTES: Final = 12
 
 
 class Seal:
-    """Names, seals and opens the entries of one network's books."""
+    """Derives Redis keys for one network's cache entries, and encrypts and decrypts them."""
 
     def __init__(self, secret: bytes, release: str, genesis_hash: bytes) -> None:
-        """`secret`: at least 32 random bytes somewhere in it, such as a private key's file."""
+        """Derive the keys from `secret`, which must contain at least 32 random bytes, as a private
+        key does.
+        """
         about = f"tallystick/books/cache/{FORMAT}/{release}/".encode() + genesis_hash
         keys = HKDF(SHA256(), 64, None, about).derive(secret)
         self._naming = keys[:32]
         self._cipher = AESGCMSIV(keys[32:])
 
     def name_of(self, question: bytes) -> bytes:
-        """Return the name that the answer to a question lies under. It does not tell the question."""
+        """Return the Redis key for a query. It is a keyed hash, so it does not reveal the query."""
         return PREFIX + blake2b(question, digest_size=24, key=self._naming).hexdigest().encode()
 
     def sealed(self, name: bytes, answer: bytes) -> bytes:
@@ -38,7 +41,7 @@ class Seal:
         return nonce + self._cipher.encrypt(nonce, answer, name)
 
     def opened(self, name: bytes, sealed: bytes) -> bytes | None:
-        """Return the answer; None for what this seal did not make under this name."""
+        """Decrypt an entry, or return None if this cipher did not encrypt it under this name."""
         try:
             return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], name)
         except (InvalidTag, ValueError):

@@ -1,4 +1,4 @@
-"""Makes the memory of one server of the books from its settings."""
+"""Creates a server's query cache from its configuration."""
 
 from pathlib import Path
 
@@ -21,10 +21,11 @@ def open_memory(
     genesis: Genesis,
     registry: CollectorRegistry,
 ) -> Memory | None:
-    """Return a server's memory; None if nothing is to be kept. `url`: the Redis behind it, empty for none; `megabytes`: its own;
-    `folder`: what the files are relative to; `secret`: see `seal_of`.
+    """Create the query cache, or return None if caching is disabled.
 
-    `OperationalError` if the URL, a file or the package is wrong. Redis itself may be down.
+    `url` is the shared Redis (empty for none), and `megabytes` is the in-process size. File names
+    in the URL are relative to `folder`. For `secret`, see `seal_of`. Raises `OperationalError` if
+    the URL, a file or the Redis client package is unusable. Redis itself may be down.
     """
     if not url and not megabytes:
         return None
@@ -36,5 +37,8 @@ def open_memory(
 
 
 def seal_of(secret: bytes, genesis: Genesis) -> Seal:
-    """Return what opens the entries of this network's books. `secret`: the file `tls_key` of books.toml, which servers that share entries share."""
+    """Return the cipher for this network's Redis cache entries.
+
+    `secret` is the content of the `tls_key` file, which servers that share a cache must also share.
+    """
     return Seal(secret, release(), genesis_hash(genesis))

@@ -1,9 +1,10 @@
-"""The answers that one server of the books remembers, a bounded number of bytes, and behind them perhaps a shared Redis.
+"""A size-limited, in-process LRU cache of query results, optionally backed by a shared Redis.
 
-    answer = memory.recall(question, fits)          # None: ask the database, then
+    answer = memory.recall(question, fits)  # on None, query the database, then:
     memory.keep(question, written)
 
-Questions and answers are bytes here. Whether an old answer still holds says `fits`, against the state of the database (`queries.page_cache`).
+Keys and values are bytes. The caller's `fits` function checks a cached value against the current
+state of the database.
 """
 
 import asyncio
@@ -21,13 +22,13 @@ from tallystick.services.books.cache.metrics import CacheMeters
 T = TypeVar("T")
 
 BYTES_MAX: Final = 32 * 1024 * 1024
-"""Some 4,000 pages of 50 lines."""
+"""Default cache size: about 4,000 pages of 50 lines."""
 ENTRY_BYTES_MAX: Final = 256 * 1024
-"""A larger answer is not kept."""
+"""Larger values are not cached."""
 
 
 class Shared(Protocol):
-    """Entries that several servers share."""
+    """A second-level cache that several servers share."""
 
     def get(self, question: bytes) -> bytes | None: ...
 
@@ -35,7 +36,7 @@ class Shared(Protocol):
 
 
 class Memory:
-    """See the module. May be used by several threads."""
+    """A thread-safe LRU cache of query results, with an optional shared second level."""
 
     def __init__(
         self,
@@ -50,10 +51,14 @@ class Memory:
         self._answers: OrderedDict[bytes, bytes] = OrderedDict()
         self._lock = Lock()
         self.openings = (0, 0, 0)
-        """Generation, the height up to which its accounts' openings were looked through, and what was found (`queries.late_opened_accounts`)."""
+        """State of `last_late_opening`: table generation, last height scanned, and last late
+        opening.
+        """
 
     def recall(self, question: bytes, fits: Callable[[bytes], T | None]) -> T | None:
-        """Return what `fits` makes of an answer that is kept; None if there is none that holds."""
+        """Return `fits(value)` for the value cached under `question`, or None if there is no valid
+        one.
+        """
         with self._lock:
             own = self._answers.get(question)
             if own is not None:
@@ -70,7 +75,7 @@ class Memory:
         return found
 
     def keep(self, question: bytes, answer: bytes) -> None:
-        """Remember an answer in the place of an earlier one, and share it."""
+        """Cache a value locally and in the shared cache, replacing any earlier value."""
         if len(answer) > ENTRY_BYTES_MAX:
             return
         self._remember(question, answer)
@@ -94,8 +99,11 @@ class Memory:
 
 
 def _waited(get: Callable[[bytes], bytes | None], question: bytes) -> bytes | None:
-    """`get(question)`, without holding up the event loop: with PostgreSQL, questions run there (in a greenlet of SQLAlchemy's), with SQLite in
-    threads."""
+    """Call `get(question)` without blocking the event loop.
+
+    PostgreSQL queries run on the event loop, in a SQLAlchemy greenlet. SQLite queries run in
+    threads.
+    """
     if not in_greenlet():
         return get(question)
     return await_only(asyncio.get_running_loop().run_in_executor(None, get, question))

@@ -1,30 +1,31 @@
-"""What the cache did, for Prometheus."""
+"""Prometheus metrics for the query cache."""
 
 from prometheus_client import CollectorRegistry, Counter
 
 
 class CacheMeters:
-    """The counters of one server."""
+    """The Prometheus counters of one server's query cache."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self.answers = Counter(
             "tallystick_books_cache_answers",
-            "Questions that may be kept, by where their answer came from: memory, redis or database.",
+            "Cacheable queries, by the source of the result: memory, redis or database.",
             ("source",),
             registry=registry,
         )
         self.refused = Counter(
             "tallystick_books_cache_refused",
-            "Entries in Redis that these books did not write, or not under that name.",
+            "Redis entries that were rejected because this service did not write them under "
+            "that key.",
             registry=registry,
         )
         self.errors = Counter(
             "tallystick_books_cache_errors",
-            "Times that Redis did not answer as it should.",
+            "Redis operations that failed or timed out.",
             registry=registry,
         )
         self.dropped = Counter(
             "tallystick_books_cache_dropped",
-            "Entries that were not written to Redis, because it was slow or away.",
+            "Entries that were not written to Redis because it was slow or unavailable.",
             registry=registry,
         )

@@ -1,7 +1,8 @@
-"""Entries in a Redis that several servers of the books share. It is never waited for long, and never needed.
+"""A best-effort Redis cache shared by several books servers.
 
-Reading an entry takes one round trip. Entries are written by a thread of their own, so no answer waits for that. After an error Redis is
-left alone for `REST_S`: while it is down, slow, full or read-only, the books answer as without it.
+A read takes one round trip with a short timeout. Writes happen in a background thread and never
+delay a response. After an error, Redis is skipped for `REST_S`. While it is down, slow, full or
+read-only, the service works as if it had no shared cache.
 """
 
 import time
@@ -19,18 +20,18 @@ if TYPE_CHECKING:
     from redis import Redis
 
 KEPT_S: Final = 3_600
-"""After which Redis forgets an entry that was not written again."""
+"""Time to live of an entry after its last write."""
 REST_S: Final = 1.0
 WAITING_MAX: Final = 256
-"""Entries that wait to be written; more are dropped."""
+"""Maximum number of queued writes. Further writes are dropped."""
 TOGETHER_MAX: Final = 32
-"""Entries written in one round trip."""
+"""Maximum number of entries written per round trip."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 class SharedEntries:
-    """The Redis behind one server's memory."""
+    """The shared Redis level of a server's query cache."""
 
     def __init__(self, address: RedisAddress, seal: Seal, meters: CacheMeters) -> None:
         self._redis: Redis = address.client()
@@ -39,12 +40,14 @@ class SharedEntries:
         self._meters = meters
         self._rests_until_s = 0.0
         self._failing: set[str] = set()
-        """What Redis has failed to do and not done since: a full one still reads."""
+        """The operations that are currently failing. A full Redis, for example, still serves
+        reads.
+        """
         self._waiting: Queue[tuple[bytes, bytes]] = Queue(WAITING_MAX)
         Thread(target=self._write, name="books-cache", daemon=True).start()
 
     def get(self, question: bytes) -> bytes | None:
-        """Return the answer that is kept for a question, if there is one that we wrote and Redis gives it quickly."""
+        """Return the cached value, or None if it is missing, not authentic or Redis is too slow."""
         if time.monotonic() < self._rests_until_s:
             return None
         name = self._seal.name_of(question)
@@ -62,7 +65,7 @@ class SharedEntries:
         return opened
 
     def put(self, question: bytes, answer: bytes) -> None:
-        """Have an answer written soon."""
+        """Queue a value to be written in the background."""
         try:
             self._waiting.put_nowait((question, answer))
         except Full:
@@ -95,11 +98,13 @@ class SharedEntries:
         self._meters.errors.inc()
         self._rests_until_s = time.monotonic() + REST_S
         if not self._failing:
-            log.warning("the books answer without their cache", why=fault_words(error))
+            log.warning(
+                "the Redis cache is unavailable; continuing without it", why=fault_words(error)
+            )
         self._failing.add(what)
 
     def _answered(self, what: str) -> None:
         if what in self._failing:
             self._failing.discard(what)
             if not self._failing:
-                log.info("the books' cache answers again")
+                log.info("the Redis cache is available again")

@@ -1,1 +1,1 @@
-"""The books for whoever speaks Ethereum's JSON-RPC: `network.ethereum` translates, the books' tables answer."""
+"""Serves Ethereum JSON-RPC from the books database. `network.ethereum` defines the translation."""

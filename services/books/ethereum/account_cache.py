@@ -1,4 +1,7 @@
-"""Accounts that were looked up once: their numbers, banks and addresses never change, so a balance costs a single look into the index."""
+"""Caches each account's number, bank and address, so that a balance needs only one index lookup.
+
+These values never change.
+"""
 
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -10,12 +13,12 @@ from tallystick.network.ethereum.addresses import Holder
 from tallystick.services.books.read_snapshot import Look
 
 HOLDERS_MAX: Final = 100_000
-"""Remembered, each under its address and its id: 40 MB."""
+"""Maximum number of cached lookups, by address or id. About 40 MB."""
 
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """An account as the tables of one generation have it."""
+    """An account with its bank and its internal number in one table generation."""
 
     holder: Holder
     number: int
@@ -23,14 +26,14 @@ class Known:
 
 
 class Holders:
-    """For one server, and all threads that read for it."""
+    """A cache of account and asset lookups, shared by all reader threads of a server."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[int, bytes], Known] = OrderedDict()
         self._assets: dict[tuple[int, str], int] = {}
 
     def find(self, look: Look, address: bytes) -> Known | None:
-        """The account whose own address or id this is; None if there is none yet."""
+        """Return the account with this address or id, or None if it does not exist yet."""
         key = look.tables.generation, address
         known = self._known.get(key)
         if known is not None:
@@ -52,7 +55,7 @@ class Holders:
         return known
 
     def asset(self, look: Look, code: str) -> int:
-        """The number of an asset that the network has."""
+        """Return the internal number of an existing asset."""
         key = look.tables.generation, code
         found = self._assets.get(key)
         if found is None:
@@ -63,7 +66,9 @@ class Holders:
 
 
 def balance_now(look: Look, account: int, asset: int) -> int | None:
-    """The newest balance in minor units; None from a database that has no shorter way than the usual one."""
+    """Return the latest balance in minor units using a SQLite fast path, or None on other
+    databases.
+    """
     if look.connection.dialect.name != "sqlite":
         return None
     driver = look.connection.connection.driver_connection

@@ -1,21 +1,27 @@
-"""Every bound of the web3 server that is not the books' own: name, unit, value, reason."""
+"""Limits specific to the web3 server, each with its unit and reason."""
 
 from typing import Final
 
 BODY_BYTES_MAX: Final = 1024 * 1024
-"""One request or batch, and one message of a WebSocket: the longest filter has some thousand addresses."""
+"""Maximum size of a request, batch or WebSocket message. Fits a filter with thousands of
+addresses.
+"""
 
 REQUESTS_PER_S_MAX: Final = 10_000
-"""Of one principal: more than a server answers, since an explorer may be its only client."""
+"""Rate limit per principal. It exceeds a server's capacity, as an explorer may be the only
+client.
+"""
 
 SUBSCRIPTIONS_MAX: Final = 100
-"""Of one connection: a wallet has a handful."""
+"""Maximum number of subscriptions per connection. A wallet needs only a few."""
 
 LISTENERS_MAX: Final = 1_024
-"""Open WebSockets of one server."""
+"""Maximum number of open WebSockets per server."""
 
 STALLED_S: Final = 30.0
-"""Seconds in which a subscriber must take a message. He may go on from its block with a new subscription."""
+"""Time within which a subscriber must accept a message. It can resubscribe from its last block."""
 
 ALIVE_S: Final = 20.0
-"""Seconds between two pings of a quiet WebSocket: balancers cut one that is silent for a minute."""
+"""Ping interval on an idle WebSocket. Load balancers close connections that are idle for a
+minute.
+"""

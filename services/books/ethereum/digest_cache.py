@@ -1,4 +1,4 @@
-"""The digests of whole blocks, read from the records once and then remembered: a certified block never changes."""
+"""Caches the transaction digests of stored blocks. Certified blocks never change."""
 
 from collections import OrderedDict
 from threading import Lock
@@ -11,11 +11,11 @@ from tallystick.services.books.block_store.block_ranges import record_run
 from tallystick.services.books.cursor import Place
 
 DIGESTS_MAX: Final = 200_000
-"""Kept in memory: 20 MB."""
+"""Maximum number of cached digests, about 20 MB."""
 
 
 class Digests:
-    """For one network, and for all threads that read it."""
+    """A thread-safe cache of one network's transaction digests, by block."""
 
     def __init__(self) -> None:
         self._blocks: OrderedDict[int, tuple[bytes, ...]] = OrderedDict()
@@ -23,14 +23,16 @@ class Digests:
         self._lock = Lock()
 
     def at(self, connection: Connection, place: Place) -> bytes:
-        """The EIP-712 digest of the transaction at a place."""
+        """Return the EIP-712 digest of the transaction at a position."""
         known = self._blocks.get(place.height)
         if known is None:
             known = self._read(connection, place.height)
         return known[place.index]
 
     def _read(self, connection: Connection, height: int) -> tuple[bytes, ...]:
-        """A block's, and with them those of the blocks that were kept together with it."""
+        """Load and cache the digests of the stored range that contains a block, and return that
+        block's.
+        """
         found = {
             block.header.height: tuple(OUTCOME.decode_own(each).digest for each in block.outcomes)
             for block in record_run(connection, height).blocks

@@ -1,7 +1,7 @@
-"""Implements `network.ethereum.ledger_port.Reads` on one look at the books, for one viewer.
+"""Implements the `Reads` interface of the Ethereum layer on one snapshot, for one viewer.
 
-Payments stand in the tables with the last 8 bytes of their digest; the whole ones come from the blocks' records (`digests`).
-What somebody may see says `seeing`, as everywhere in the books.
+The tables store only the last 8 bytes of each digest, so full digests come from the stored blocks.
+The usual visibility rules (`SEEN`) apply.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -32,14 +32,16 @@ from tallystick.services.books.view_models import Usage
 from tallystick.services.books.visibility import SEEN, Shown, Viewer
 
 LOOKED_MAX: Final = 100_000
-"""Payments that one question reads to find its logs."""
+"""Maximum number of payments scanned for one log query."""
 _STRANGERS: Final = (RejectReason.WRONG_KEYS.number, RejectReason.UNKNOWN_ACCOUNT.number)
-"""Anybody can have such bytes ordered: they say nothing about the payment with that digest."""
+"""Rejections that anyone can cause, and that say nothing about the real payment with that
+digest.
+"""
 _PAYER, _PAYEE = 0, 1
 
 
 class LedgerReads:
-    """For the time of one look."""
+    """Ledger reads for Ethereum JSON-RPC, valid for the lifetime of one snapshot."""
 
     def __init__(
         self, look: Look, viewer: Viewer, digests: Digests, holders: Holders | None = None
@@ -51,7 +53,7 @@ class LedgerReads:
 
     @property
     def height(self) -> int:
-        """See `Reads`, as for the others."""
+        """The snapshot's block height. `Reads` documents this and the other methods."""
         return self._look.as_of.height
 
     # -- accounts ------------------------------------------------------------------------------------------------------
@@ -95,7 +97,7 @@ class LedgerReads:
         position = self._look.connection.execute(
             select(accounts.opened).where(accounts.account == account)
         ).scalar()
-        if not position:  # nobody's, or one of the genesis document
+        if not position:  # the account does not exist, or dates from genesis
             return None
         place = place_at(position)
         return place.height, place.index
@@ -128,7 +130,8 @@ class LedgerReads:
         elif self.reach(wanted.first, wanted.last) < wanted.last:
             raise RpcError(
                 TOO_MUCH,
-                f"These blocks have more than {LOOKED_MAX:,} payments: ask for fewer blocks, or name an account.",
+                f"The block range has more than {LOOKED_MAX:,} payments. Request fewer blocks, "
+                "or filter by account.",
             )
         if payers is not None:
             issued = payments.kind == ISSUE if ZERO_ADDRESS in (wanted.payers or ()) else false()
@@ -141,7 +144,7 @@ class LedgerReads:
         ).all()
         if len(rows) > LOGS_MAX and wanted.first < wanted.last:
             raise RpcError(
-                TOO_MUCH, f"These are more than {LOGS_MAX:,} logs: ask for fewer blocks."
+                TOO_MUCH, f"The query matches more than {LOGS_MAX:,} logs. Request fewer blocks."
             )
         return self._read(rows)
 
@@ -157,7 +160,9 @@ class LedgerReads:
         return last if beyond is None else max(first, place_at(beyond).height - 1)
 
     def _matching(self, wanted: Wanted) -> tuple[Any, Any, Any] | None:
-        """Numbers of payers, payees and assets, None for any; None if nothing can match."""
+        """Return the filter's payer, payee and asset numbers (None matches any), or None if nothing
+        can match.
+        """
         table = self._look.tables.assets.c
         codes = wanted.assets
         assets = None
@@ -169,7 +174,10 @@ class LedgerReads:
         return None if nobody_paid or payees == [] or assets == [] else (payers, payees, assets)
 
     def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
-        """Of the accounts that these addresses stand for, as `addresses.resolve_address` has it. `RpcError` for one that could mean several."""
+        """Resolve addresses to internal account numbers, with the same rules as `found_at`.
+
+        Raises `RpcError` if an address is ambiguous.
+        """
         if addresses is None:
             return None
         accounts = self._look.tables.accounts.c
@@ -193,7 +201,9 @@ class LedgerReads:
         return sorted(numbers)
 
     def _spent(self, addresses: Collection[bytes]) -> Select[Any]:
-        """The accounts that the keys of these addresses can spend from alone, the oldest first."""
+        """Build the query for the accounts that these addresses can spend from on their own, oldest
+        first.
+        """
         accounts, keys = self._look.tables.accounts, self._look.tables.keys
         return (
             select(
@@ -208,7 +218,9 @@ class LedgerReads:
         )
 
     def _stands_in(self, accounts: list[int], side: int, wanted: Wanted) -> ColumnElement[bool]:
-        """Payments that have an entry in one of these accounts: the index finds them without reading the others."""
+        """Return an indexed SQL condition that matches payments with an entry in one of these
+        accounts.
+        """
         entries = self._look.tables.entries.c
         assets = select(self._look.tables.assets.c.number)
         position = self._look.tables.payments.c.position
@@ -222,7 +234,7 @@ class LedgerReads:
         )
 
     def _rows(self, *which: ColumnElement[bool]) -> Select[Any]:
-        """Payments with a final outcome that the viewer may know of."""
+        """Build the query for payments that have a final outcome and that the viewer may see."""
         tables = self._look.tables
         payments, assets, blocks = tables.payments, tables.assets, tables.blocks
         payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
@@ -261,7 +273,9 @@ class LedgerReads:
         )
 
     def _visible(self, payers: Any, payees: Any) -> Iterable[ColumnElement[bool]]:
-        """What `_may_see` lets through, so that the others are not read."""
+        """Return SQL conditions that prefilter rows for `_may_see`, so that hidden rows are not
+        read.
+        """
         viewer = self._viewer
         if viewer.everything:
             return ()
@@ -316,7 +330,7 @@ class LedgerReads:
         payments = self._look.tables.payments.c
         issued = self._look.connection.execute(
             select(func.sum(payments.amount_minor)).where(
-                payments.kind == literal_column(str(ISSUE)),  # as the index says it
+                payments.kind == literal_column(str(ISSUE)),  # must match the index predicate
                 payments.asset == self._holders.asset(self._look, asset),
                 payments.position <= last_of(height),
                 payments.status == int(Status.SETTLED),
@@ -335,9 +349,9 @@ class LedgerReads:
             if self.balance_minor(payer, asset, self.height) < amount_minor:
                 return RejectReason.INSUFFICIENT_FUNDS
         except Refused:
-            return None  # somebody else's account: its balance is not for this caller
+            return None  # the caller may not see this account's balance
         if self._viewer.is_customer:
-            return None  # what the rules say to him he hears from his bank
+            return None  # AML results are disclosed only to the customer's bank
         used = [
             each
             for each in usage(self._look, self._viewer, payer.account)
@@ -347,7 +361,9 @@ class LedgerReads:
 
 
 def _ruled(used: Usage, amount_minor: int) -> RejectReason | None:
-    """Which rule would stop a payment."""
+    """Return the reason for which an AML rule would reject this amount, or None if it would
+    pass.
+    """
     if amount_minor <= used.headroom_minor:
         return None
     if used.cap_minor is None or used.limit_minor is None:

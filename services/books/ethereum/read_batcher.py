@@ -1,6 +1,7 @@
-"""Short questions that come in while the books are being read are answered together, by the next read.
+"""Batches cheap queries that arrive during a database read into the next read.
 
-A read costs more than such a question: a thread, a transaction, a look at the height. Under load many share it; alone, none waits.
+The overhead of a read (a thread, a transaction and a height lookup) exceeds the cost of such a
+query. Under load many queries share it, and a lone query is not delayed.
 """
 
 import asyncio
@@ -15,11 +16,11 @@ T = TypeVar("T")
 Work: TypeAlias = Callable[[Look], Any]
 
 TOGETHER_MAX: Final = 64
-"""Questions in one read, so that none waits long for the others: some milliseconds."""
+"""Maximum number of queries per read, which limits the added latency to a few milliseconds."""
 
 
 class Gathering:
-    """For one server and its event loop."""
+    """Batches the cheap queries of one server. Must be used from a single event loop."""
 
     def __init__(self, books: Books) -> None:
         self._books = books
@@ -27,7 +28,9 @@ class Gathering:
         self._reading: asyncio.Task[None] | None = None
 
     async def ask(self, work: Callable[[Look], T]) -> T:
-        """`work(look)`, which must be short. Raises what `Books.ask` does."""
+        """Run the cheap query `work(look)` in the next batch. Raises the same errors as
+        `Books.ask`.
+        """
         answer = asyncio.get_running_loop().create_future()
         self._waiting.append((work, answer))
         if self._reading is None:
@@ -46,7 +49,7 @@ class Gathering:
                 except Exception as error:  # noqa: BLE001  # for those who wait, whatever it is
                     found = [error] * len(taken)
                 for (_, answer), result in zip(taken, found, strict=True):
-                    if answer.done():  # whoever asked has gone
+                    if answer.done():  # the caller was cancelled
                         continue
                     if isinstance(result, Exception):
                         answer.set_exception(result)
@@ -57,7 +60,7 @@ class Gathering:
 
 
 def _each(look: Look, works: list[Work]) -> list[Any]:
-    """The result of each, or what it was refused with."""
+    """Run each query, and return its result or the `Refused` error that it raised."""
     found: list[Any] = []
     for work in works:
         try:

@@ -1,6 +1,7 @@
-"""One JSON-RPC message in, its answer out: whatever needs the ledger is answered from one look at the books.
+"""Handles JSON-RPC messages. All ledger reads for one message use the same snapshot.
 
-Not here: what each method answers (`network.ethereum.methods`), how a message came, and who may send one (`server`, and the books' own interface).
+The individual methods are defined in `network.ethereum`. The servers handle transport and
+authentication.
 """
 
 import secrets
@@ -34,21 +35,21 @@ from tallystick.services.books.visibility import Viewer
 
 MARK_BYTES: Final = 8
 _SHORT: Final = frozenset({"eth_blockNumber", "eth_call", "eth_getBalance", "eth_getCode"})
-"""A look into an index or two."""
+"""Cheap methods that need only one or two index lookups."""
 log = structlog.get_logger("tallystick.books")
 _encode: Final = msgspec.json.Encoder().encode
 
 
 @dataclass(frozen=True, slots=True)
 class _Open:
-    """A request that needs the ledger, and where its answer stands in a batch."""
+    """A request that needs ledger data, and its index in the batch."""
 
     position: int
     request: Request
 
 
 class Answering:
-    """For one server."""
+    """Handles the JSON-RPC requests of one server."""
 
     def __init__(self, books: Books, watch: Watch, version: str) -> None:
         self.assets = Assets(books.genesis)
@@ -60,7 +61,9 @@ class Answering:
         self.watch = watch
 
     async def answer(self, viewer: Viewer, body: bytes, least: int = 0) -> bytes:
-        """The answer to one message, which may be a batch. `least`: a height that the answer must know."""
+        """Return the response to a JSON-RPC request or batch. `least` is the minimum height to read
+        at.
+        """
         try:
             asked = requests_from(body) if is_batch(body) else [request_from(body)]
         except RpcError as error:
@@ -89,7 +92,11 @@ class Answering:
         *,
         short: bool = False,
     ) -> Any:
-        """`work(reads)` on one look. `short`: others may wait for it. `RpcError` if the books cannot answer now."""
+        """Run `work(reads)` on one snapshot. If `short` is true, it may be batched with other cheap
+        reads.
+
+        Raises `RpcError` if the books service cannot answer now.
+        """
 
         def run(look: Look) -> Any:
             self._learn_assets(look)
@@ -103,7 +110,7 @@ class Answering:
             raise _error_of(error) from None
 
     def _learn_assets(self, look: Look) -> None:
-        """Get to know what was added up to this look's block."""
+        """Register the assets that were added up to the snapshot's height."""
         if look.as_of.height > self._learned:
             self.assets.learn(asset_codes(look))
             self._learned = look.as_of.height
@@ -138,13 +145,16 @@ class Answering:
             raise
         except Exception as error:
             if type(error).__module__.startswith("sqlalchemy"):
-                raise  # the database's sentence is made further out
+                raise  # database errors are translated by the caller
             log.exception("a JSON-RPC request failed", method=request.method)
-            return RpcError(INTERNAL, "The books failed to answer; their log has the cause.")
+            return RpcError(
+                INTERNAL,
+                "The books service failed to process the request. See its log for the cause.",
+            )
 
 
 def _error_of(error: Refused | OperationalError) -> RpcError:
     if isinstance(error, Refused):
         code = UNAVAILABLE if error.reason.retryable else REFUSED
         return RpcError(code, error.detail or error.reason.sentence)
-    return RpcError(UNAVAILABLE, "The books' database does not answer: ask again in a moment.")
+    return RpcError(UNAVAILABLE, "The books database is unavailable. Try again shortly.")

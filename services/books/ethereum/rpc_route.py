@@ -1,4 +1,4 @@
-"""Ethereum's JSON-RPC as a route of the books' own interface: what `tallystick.web3.Provider` reads from."""
+"""The Ethereum JSON-RPC route of the books API, which `tallystick.web3.Provider` reads from."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -17,13 +17,14 @@ ETHEREUM: Final = Route(
     "POST",
     "/v1/ethereum",
     READERS,
-    "Ethereum's JSON-RPC over what you may see: assets as ERC-20 contracts, payments as their transactions.",
+    "Query the data that you may read through Ethereum JSON-RPC. Assets appear as ERC-20 "
+    "contracts, and payments as their transactions.",
     None,
 )
 
 
 def ethereum_handlers(parts: BooksParts) -> Mapping[str, Handler]:
-    """The handler of `ETHEREUM`, by its name."""
+    """Return the handler for the `ETHEREUM` route, keyed by route name."""
     answering = Answering(parts.books, parts.watch, parts.version)
 
     async def answer(request: web.Request) -> web.Response:

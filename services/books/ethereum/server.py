@@ -1,8 +1,9 @@
-"""The web3 server: JSON-RPC over HTTPS and WebSocket, for explorers, wallets and programs in any language.
+"""The web3 server: JSON-RPC over HTTPS and WebSocket for block explorers, wallets and other
+clients.
 
-Decided here: who speaks. Many clients take nothing but an address, so the token may be its path, and no path is ever logged; a header or a
-client certificate do as well. Pages of other sites may ask if they have a token: the browser adds nothing of its own (CORS without
-credentials). Not here: what is answered (`answering`), subscriptions (`subscriptions`).
+Many clients can be configured only with a URL, so the token may be sent as the path, and paths are
+never logged. A header or a client certificate also works. Cross-origin requests are allowed with a
+token, but without browser credentials. Request handling and subscriptions are in other modules.
 """
 
 from typing import Final
@@ -33,7 +34,7 @@ ANSWERING: web.AppKey[Answering] = web.AppKey("answering", Answering)
 LISTENERS: web.AppKey[Listeners] = web.AppKey("listeners", Listeners)
 REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
 METRICS: Final = next(route for route in ROUTES if route.name == "metrics")
-"""Who may read them: the same as at the books."""
+"""The metrics route, with the same access rules as in the books API."""
 _NAMED_PATH: Final = r"/{token:[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+}"
 _CORS: Final = {
     hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
@@ -41,12 +42,15 @@ _CORS: Final = {
     hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "Authorization, Content-Type",
     hdrs.ACCESS_CONTROL_MAX_AGE: "86400",
 }
-HINT: Final = "This address speaks Ethereum's JSON-RPC: POST a request, or open a WebSocket."
+HINT: Final = "This endpoint serves Ethereum JSON-RPC. Send a POST request or open a WebSocket."
 
 
 def make_app(front: Front, answering: Answering, registry: CollectorRegistry) -> web.Application:
-    """The application. It has none of the usual frame's middlewares: they would log a failing request's path. `registry`: what `/metrics`
-    shows."""
+    """Create the web3 application. `/metrics` serves `registry`.
+
+    The standard middlewares are omitted because they would log request paths, which may contain
+    tokens.
+    """
     app = web.Application(client_max_size=bounds.BODY_BYTES_MAX)
     app[FRONT] = front
     app[ANSWERING] = answering
@@ -63,14 +67,17 @@ def make_app(front: Front, answering: Answering, registry: CollectorRegistry) ->
 
 
 def speaker(request: web.Request) -> Principal:
-    """Who speaks, as his token and the files of keys are now. `Refused` if he may not read."""
+    """Authenticate the request against the current keys and return its principal.
+
+    Raises `Refused` if the caller may not read.
+    """
     front, token = request.app[FRONT], request.match_info.get("token")
     if token is None:
         return front.gate.admit(request, ETHEREUM) or _nobody()
     tokens = None if front.credentials is None else front.credentials.tokens
     principal = _nobody() if tokens is None else tokens.principal(token)
     if not principal.scopes & (ETHEREUM.scopes or frozenset()):
-        raise Refused(RejectReason.FORBIDDEN, "This token reads nothing.")
+        raise Refused(RejectReason.FORBIDDEN, "This token has no read scope.")
     return principal
 
 
@@ -99,10 +106,10 @@ async def _answer(request: web.Request) -> web.StreamResponse:
     except Refused as refused:
         return problem_of(refused, voice)
     except web.HTTPRequestEntityTooLarge:
-        sentence = f"A request has up to {bounds.BODY_BYTES_MAX} bytes."
+        sentence = f"The request body exceeds the limit of {bounds.BODY_BYTES_MAX} bytes."
         return problem(RejectReason.OVERSIZED, sentence, status=413)
     except (ConnectionError, web.RequestPayloadError):
-        return problem(RejectReason.BAD_REQUEST, "The body ended early.")
+        return problem(RejectReason.BAD_REQUEST, "The request body is incomplete.")
     except Exception:
         log.exception("a JSON-RPC request failed")
         return problem(RejectReason.NOT_READY, voice.failed, status=500)
@@ -121,11 +128,14 @@ async def _listen(request: web.Request) -> web.StreamResponse:
     except Refused as refused:
         return problem_of(refused, voice)
     except web.HTTPException:
-        return problem(RejectReason.BAD_REQUEST, "This is no WebSocket of version 13.")
+        return problem(
+            RejectReason.BAD_REQUEST,
+            "Invalid WebSocket handshake. Protocol version 13 is required.",
+        )
 
 
 async def _allow(_: web.Request) -> web.Response:
-    """A browser's question before a page of another site may ask anything."""
+    """Respond to a CORS preflight request."""
     return web.Response(status=204)
 
 

@@ -1,6 +1,7 @@
-"""One WebSocket: the same methods as over HTTP, and `eth_subscribe` to new blocks and events.
+"""Serves JSON-RPC over a WebSocket, including `eth_subscribe` for new blocks and logs.
 
-A subscription to logs may name a `fromBlock`: it begins with what happened since. So whoever was cut off loses nothing.
+A log subscription may set `fromBlock` to replay earlier events, so a client that reconnects misses
+nothing.
 """
 
 import asyncio
@@ -36,17 +37,17 @@ from tallystick.services.books.ethereum.rpc_handler import Answering
 log = structlog.get_logger("tallystick.books")
 _encode: Final = msgspec.json.Encoder().encode
 AGAIN_S: Final = 1.0
-"""Before the database is asked again after it did not answer."""
+"""Delay before a failed database read is retried."""
 
 
 class Listeners:
-    """The open WebSockets of one server."""
+    """Tracks the open WebSockets of one server."""
 
     def __init__(self) -> None:
         self.open: set[web.WebSocketResponse] = set()
 
     async def close(self) -> None:
-        """Tell everybody that the server stops."""
+        """Close all WebSockets because the server is shutting down."""
         closing = [each.close(code=WSCloseCode.GOING_AWAY) for each in self.open]
         await asyncio.gather(*closing, return_exceptions=True)
 
@@ -55,7 +56,7 @@ class Listeners:
 class _Subscription:
     question: Question
     height: int
-    """Told up to this block."""
+    """The last block for which notifications were sent."""
 
 
 async def listen(
@@ -64,7 +65,10 @@ async def listen(
     answering: Answering,
     listeners: Listeners,
 ) -> web.WebSocketResponse:
-    """Serve one WebSocket until either side closes it, or `speaker` says that its token has ended. `Refused` before it is opened."""
+    """Serve a WebSocket until either side closes it or its token is no longer valid.
+
+    `speaker` authenticates the caller. Raises `Refused` only before the WebSocket is opened.
+    """
     speaker()
     if len(listeners.open) >= bounds.LISTENERS_MAX:
         raise Refused(RejectReason.OVERLOADED, "Too many WebSockets are open.")
@@ -92,10 +96,10 @@ class _Connection:
     answering: Answering
     subscriptions: dict[str, _Subscription] = field(default_factory=dict)
     begun: asyncio.Event = field(default_factory=asyncio.Event)
-    """There is a subscription."""
+    """Set when the first subscription is created."""
 
     async def answer(self) -> None:
-        """Every request, one after the other."""
+        """Handle the connection's requests one at a time."""
         with suppress(ConnectionError, TimeoutError):
             async for message in self.socket:
                 if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
@@ -112,7 +116,7 @@ class _Connection:
     async def _answer(self, body: bytes) -> bytes:
         viewer = viewer_of(self.speaker())
         if not is_batch(body):
-            with suppress(RpcError):  # `answering` says what is wrong with it
+            with suppress(RpcError):  # the general handler below reports the error
                 request = request_from(body)
                 if request.method in ("eth_subscribe", "eth_unsubscribe"):
                     return _encode(
@@ -123,12 +127,16 @@ class _Connection:
         return await self.answering.answer(viewer, body)
 
     async def _subscribe(self, method: str, params: Any) -> object:
-        """The id of a new subscription, or whether one was ended; an `RpcError` as the result."""
+        """Handle `eth_subscribe` or `eth_unsubscribe` and return the result, which may be an
+        `RpcError`.
+        """
         if method == "eth_unsubscribe":
             return self.subscriptions.pop(str(params[0] if params else ""), None) is not None
         if len(self.subscriptions) >= bounds.SUBSCRIPTIONS_MAX:
             return RpcError(
-                TOO_MUCH, f"A connection has up to {bounds.SUBSCRIPTIONS_MAX} subscriptions."
+                TOO_MUCH,
+                f"This connection already has the maximum of {bounds.SUBSCRIPTIONS_MAX} "
+                "subscriptions.",
             )
         try:
             question = _question(params)
@@ -145,7 +153,7 @@ class _Connection:
         return id_
 
     async def tell(self) -> None:
-        """What is new, to each subscription, for as long as the connection lasts."""
+        """Send notifications to all subscriptions until the connection closes."""
         await self.begun.wait()
         watch = self.answering.watch
         try:
@@ -175,7 +183,7 @@ class _Connection:
         try:
             found: FilterChanges = await self.answering.ask(viewer_of(self.speaker()), new)
         except RpcError as error:
-            log.debug("a subscription waits", why=error.sentence)
+            log.debug("subscription delayed", why=error.sentence)
             await asyncio.sleep(AGAIN_S)
             return
         for result in found.found:
@@ -204,6 +212,7 @@ def _question(params: Any) -> Question:
     if kind in ("newPendingTransactions", "syncing"):
         raise RpcError(
             NO_METHOD,
-            "A block is final as soon as it is there, so nothing is pending or syncing here.",
+            "Pending transactions and sync status are not supported, because every block is "
+            "final immediately.",
         )
-    raise bad_params("Subscribe to newHeads or to logs.")
+    raise bad_params("Unknown subscription type. Use newHeads or logs.")

@@ -1,1 +1,1 @@
-"""Proofs of accounts as they were long ago: the blocks that the books keep are executed again, up to the block that is asked for."""
+"""Generates account proofs for past heights by replaying the stored blocks."""

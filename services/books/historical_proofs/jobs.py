@@ -1,4 +1,6 @@
-"""Who wants proofs of which time: kept in the database, so whoever makes them may be another process, and begin again after a crash."""
+"""A database-backed queue of historical proof jobs, which another process runs and can retry after
+a crash.
+"""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -23,7 +25,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.tables import LASTING, Number
 
 OPEN_MAX: Final = 100
-"""Wishes that wait at once. All of them are fulfilled by one execution."""
+"""Maximum number of pending jobs. A single replay completes all of them."""
 
 WISHES: Final = Table(
     "proof_wishes",
@@ -34,12 +36,16 @@ WISHES: Final = Table(
     Column("reached", Number, nullable=False),
     Column("why", String(512)),
 )
-"""Blocks `first` … `last` of an account. `reached`: how far the execution has come; it is done at `last`. `why`: a sentence if it cannot be done."""
+"""One job per account and block range (`first` to `last`).
+
+`reached` is the replay's progress, and the job is complete when it equals `last`. `why` is the
+error message of a failed job.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """Proofs of an account that lead through these blocks."""
+    """A job to generate an account's proofs for a range of blocks."""
 
     account: bytes
     first: int
@@ -49,13 +55,16 @@ class Wish:
 
     @property
     def is_open(self) -> bool:
-        """Whether somebody will still work on it."""
+        """Whether the job is still pending: neither complete nor failed."""
         return self.reached < self.last and not self.why
 
 
 def add_wish(connection: Connection, account: bytes, first: int, last: int) -> Wish:
-    """Keep a wish. One that has failed is returned with its `why` and forgotten, so the next call tries again. `Refused(QUOTA_SPENT)` while too
-    many wait."""
+    """Queue a proof job, or return the existing job for the same account and range.
+
+    A failed job is returned with its error and deleted, so the next call retries it. Raises
+    `Refused(QUOTA_SPENT)` if too many jobs are pending.
+    """
     known = wish_for(connection, account, first, last)
     if known is not None and (known.is_open or not known.why):
         return known
@@ -65,20 +74,21 @@ def add_wish(connection: Connection, account: bytes, first: int, last: int) -> W
     waiting = select(func.count()).where(WISHES.c.reached < WISHES.c.last, WISHES.c.why.is_(None))
     if (connection.scalar(waiting) or 0) >= OPEN_MAX:
         raise Refused(
-            RejectReason.QUOTA_SPENT, f"Proofs for {OPEN_MAX} statements are being made already."
+            RejectReason.QUOTA_SPENT,
+            f"Proofs for {OPEN_MAX} statements are already being generated. Try again later.",
         )
     connection.execute(insert(WISHES).values(account=account, first=first, last=last, reached=0))
     return Wish(account, first, last)
 
 
 def wish_for(connection: Connection, account: bytes, first: int, last: int) -> Wish | None:
-    """What has become of a wish; None if there is none."""
+    """Return the proof job for this account and block range, or None if there is none."""
     row = connection.execute(select(WISHES).where(*_key(Wish(account, first, last)))).one_or_none()
     return None if row is None else _wish(row)
 
 
 def open_wishes(connection: Connection) -> list[Wish]:
-    """Those that wait."""
+    """Return all pending proof jobs."""
     rows = connection.execute(
         select(WISHES).where(WISHES.c.reached < WISHES.c.last, WISHES.c.why.is_(None))
     )
@@ -86,14 +96,14 @@ def open_wishes(connection: Connection) -> list[Wish]:
 
 
 def note_reached(connection: Connection, wishes: list[Wish], height: int) -> None:
-    """Say how far the execution has come."""
+    """Record the height that the replay has reached for these jobs."""
     for wish in wishes:
         reached = min(height, wish.last)
         connection.execute(update(WISHES).where(*_key(wish)).values(reached=reached))
 
 
 def give_up(connection: Connection, wishes: list[Wish], why: str) -> None:
-    """Say why there will be no proofs."""
+    """Mark these jobs as failed, with an error message."""
     for wish in wishes:
         connection.execute(update(WISHES).where(*_key(wish)).values(why=why[:512]))
 

@@ -1,7 +1,8 @@
-"""Executes the ledger again from genesis, with the blocks that the books keep, and keeps proofs of accounts on the way.
+"""Replays the stored blocks from genesis and stores account proofs at the requested heights.
 
-A node proves its newest state only. But what a block does never changes: whoever executes all blocks up to a height has the state whose root the
-members certified there, and can prove every account in it. Each block must give the certified link, or the work ends there.
+A node can prove only its latest state. Execution is deterministic, so replaying all blocks up to a
+height reproduces the state that was certified there, and any account in it can be proven. The
+replay fails if a block does not reproduce its certified hash.
 """
 
 import asyncio
@@ -44,17 +45,17 @@ from tallystick.services.books.historical_proofs.jobs import (
 from tallystick.services.books.tables import GENERATIONS, tables_of
 
 APART_MS: Final = PART_MS_MAX - 3_600_000
-"""Between two proofs: less than a statement bears."""
+"""Maximum time between two proofs, an hour less than a statement allows."""
 
 TELL_S: Final = 2.0
-"""Between two notes of how far the work has come."""
+"""Interval between progress updates."""
 
 Told = Callable[[int, int], None]
-"""Told (height reached, height to reach) now and then."""
+"""Progress callback, invoked with (height reached, target height)."""
 
 
 async def make_proofs(database: Database, genesis: Genesis, told: Told = lambda *_: None) -> int:
-    """Make the proofs that are wished for now, all in one go. Their number."""
+    """Generate the proofs for all pending jobs in one replay, and return the number of proofs."""
     wishes = await database.read(open_wishes)
     if not wishes:
         return 0
@@ -62,7 +63,7 @@ async def make_proofs(database: Database, genesis: Genesis, told: Told = lambda 
     try:
         return await _execute(database, genesis, wishes, wanted, told)
     except (OperationalError, InvariantError, Refused) as error:
-        await database.keep(give_up, wishes, f"The blocks could not be executed again: {error}")
+        await database.keep(give_up, wishes, f"The blocks could not be replayed: {error}")
         raise
 
 
@@ -94,7 +95,9 @@ async def _execute(
 
 
 def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[bytes]]:
-    """Height → accounts to prove there: before the first block, after the last one, and often enough in between."""
+    """Return the accounts to prove at each height: at both ends of each job's range, and regularly
+    between.
+    """
     current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     blocks = tables_of(connection.execute(current).scalar_one()).blocks.c
     found: defaultdict[int, set[bytes]] = defaultdict(set)
@@ -117,7 +120,7 @@ def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[byt
 
 
 class State(NamedTuple):
-    """An account after a block."""
+    """An account's state record and Merkle proof after one block."""
 
     height: int
     key: bytes
@@ -127,13 +130,13 @@ class State(NamedTuple):
 
 
 def _proven(connection: Connection, state: State) -> ProvenRecord:
-    """With the block that its state root stands in, as the members certified it."""
+    """Combine an account's state proof with the certified block that contains its state root."""
     block = Receipts(connection).block_proof(state.height)
     return ProvenRecord(FORMAT, 1, state.key, state.value, state.blind, state.proof, block)
 
 
 class Replay:
-    """A ledger that grows run by run, in a folder whose contents nobody can read afterwards."""
+    """A temporary ledger for replaying blocks. Its files are unreadable once it is closed."""
 
     def __init__(self, genesis: Genesis, folder: Path) -> None:
         self._store = scratch_in(folder / "ledger")
@@ -141,7 +144,9 @@ class Replay:
         self._checker = BodyChecker(genesis)
 
     def take(self, run: BlockRun, wanted: Mapping[int, set[bytes]]) -> list[State]:
-        """Execute these blocks, and return the accounts that are wanted after any of them."""
+        """Execute a block range, and return the state of each account in `wanted` at its requested
+        height.
+        """
         ledger, found = self._ledger, list[State]()
         for block in run.blocks:
             header, bodies = block.header, [self._checker.check(raw) for raw in block.bodies]
@@ -149,16 +154,17 @@ class Replay:
             layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
             if layer.link != link_of(header, block.result):
                 raise OperationalError(
-                    f"this release executes block {header.height} differently from what the members certified"
+                    f"replaying block {header.height} with this release does not reproduce the "
+                    "certified result"
                 )
             ledger.apply(layer.link, run.certificate)
             found += [self._state(header.height, each) for each in wanted.get(header.height, ())]
-        rows = ledger.rows.drain()  # of which the blocks themselves are not needed again
+        rows = ledger.rows.drain()  # the block rows themselves are not needed again
         self._store.write([{key: row for key, row in rows.items() if key[:1] != schema.BLOCK}])
         return found
 
     def close(self) -> None:
-        """End the work with the folder."""
+        """Close the temporary ledger's storage."""
         self._store.close()
 
     def _state(self, height: int, account: bytes) -> State:

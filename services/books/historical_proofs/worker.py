@@ -1,4 +1,6 @@
-"""Has proofs of the past made as soon as somebody wants them: by a process of its own, at the follower's low priority, since it may take long."""
+"""Runs historical proof jobs in a subprocess at the follower's low priority, since they can be
+slow.
+"""
 
 import asyncio
 import sys
@@ -13,25 +15,27 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs.jobs import open_wishes
 
 LOOK_S: Final = 3.0
-"""Between two looks for wishes."""
+"""Polling interval for pending jobs."""
 AGAIN_S: Final = 60.0
-"""After a process that ended badly."""
+"""Retry delay after the subprocess fails."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 async def keep_proving(source: Path, database: Database) -> None:
-    """Start `tallystick books prove` whenever proofs are wished for, until this is cancelled; a process that runs then is ended."""
+    """Run `tallystick books prove` whenever jobs are pending. Cancellation terminates the
+    subprocess.
+    """
     while True:
         pause_s = LOOK_S
         try:
             if await database.read(open_wishes):
                 code = await _prove(source)
                 if code:
-                    log.warning("proofs of the past were not made", code=code)
+                    log.warning("historical proof generation failed", code=code)
                     pause_s = AGAIN_S
         except OperationalError as error:
-            log.warning("nobody knows which proofs are wished for", why=str(error))
+            log.warning("could not read the pending proof jobs", why=str(error))
         await asyncio.sleep(pause_s)
 
 

@@ -1,1 +1,1 @@
-"""From certified blocks to rows of one generation, in one transaction with the height. Start at `block_writer`."""
+"""Projects certified blocks into the tables of one generation. The entry point is `BlockWriter`."""

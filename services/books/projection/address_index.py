@@ -1,4 +1,6 @@
-"""How an account is found by an Ethereum address: the one that it got when it was opened, and those of the keys that spend from it today."""
+"""Maintains the Ethereum addresses of accounts: the one assigned at opening, and those of current
+keys.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -10,19 +12,25 @@ from tallystick.services.books.tables import Tables
 
 
 def first_address(account: bytes, keys: Sequence[bytes]) -> bytes:
-    """By what an account with these first keys wants to be found."""
+    """Return a new account's preferred address: that of its only key, or the account id if it has
+    several.
+    """
     return address_of(keys[0]) if len(keys) == 1 else account
 
 
 def spenders(keys: Iterable[bytes], threshold: int) -> tuple[bytes, ...]:
-    """Addresses of the keys that can each spend alone."""
+    """Return the addresses of the keys that can each spend from the account without a second
+    signature.
+    """
     return tuple(address_of(key) for key in keys) if threshold == 1 else ()
 
 
 def free_addresses(
     connection: Connection, tables: Tables, wanted: Mapping[bytes, bytes]
 ) -> dict[bytes, bytes]:
-    """Account → its address for ever, from what it wants: an address that an earlier account has is not given again."""
+    """Assign each account its permanent address: the preferred one if unused, and otherwise the
+    account id.
+    """
     column = tables.accounts.c.address
     taken = set(connection.scalars(select(column).where(column.in_(set(wanted.values())))))
     given = {}
@@ -35,7 +43,7 @@ def free_addresses(
 def change_keys(
     connection: Connection, tables: Tables, changed: Mapping[int, Sequence[bytes]]
 ) -> None:
-    """From now on, these addresses and no others spend from these accounts."""
+    """Replace the spending addresses of these accounts."""
     if changed:
         connection.execute(delete(tables.keys).where(tables.keys.c.account.in_(list(changed))))
         rows = [(address, account) for account, its in changed.items() for address in its]

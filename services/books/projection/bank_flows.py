@@ -1,7 +1,8 @@
-"""What each bank sent and received in each quarter of an hour, added up while blocks are written.
+"""Maintains each bank's totals sent and received per 15-minute interval as blocks are written.
 
-Quarters fit the days of every time zone, and a year of them is still quick to read. Transfers alone count as settled: what a central
-bank issues is no payment among banks. Refused transactions of every kind count under their reason.
+These intervals align with midnight in every time zone, and a year of them is still fast to read.
+Only transfers count as settled, because an issuance is not an interbank payment. Rejected
+transactions of every kind are counted under their reason.
 """
 
 from collections import defaultdict
@@ -14,28 +15,33 @@ from tallystick.services.books.tables import Tables
 
 QUARTER_MS: Final = 900_000
 NO_BANK: Final = -1
-"""Of a payer that does not exist."""
+"""The bank id used for a payer that does not exist."""
 SETTLED: Final = 0
-"""Where the others have a reason."""
+"""The `reason` value of settled payments."""
 
 _SUMS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
 
 
 Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
-"""A settled transfer, or a refused transaction, as far as sums care: quarter, payer's bank, payee's bank, asset (0: none), amount in minor
-units, reason (0: settled), and whether it settled by a time that the payer had named."""
+"""The fields of a settled transfer or a rejected transaction that the totals need.
+
+They are: interval, payer's bank, payee's bank, asset (0: none), amount in minor units, reason (0:
+settled), and whether it met a settlement deadline set by the payer.
+"""
 Key: TypeAlias = tuple[int, int, int, int]
-"""(quarter, bank, asset, reason)."""
+"""Primary key of a `flows` row: (interval, bank, asset, reason)."""
 Sums: TypeAlias = dict[Key, list[int]]
-"""The other columns of a row, as `_SUMS` names them."""
+"""The value columns of each row, in the order of `_SUMS`."""
 
 
 Net: TypeAlias = dict[tuple[int, int, int], int]
-"""(quarter, bank, asset) → received less sent."""
+"""Maps (interval, bank, asset) to the amount received minus the amount sent."""
 
 
 def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move]) -> Net:
-    """Add these outcomes, in ledger order, to the rows of their quarters, and return what settled of them has changed."""
+    """Add outcomes, given in ledger order, to the `flows` table. Return the net change from settled
+    ones.
+    """
     if not moves:
         return {}
     flows = tables.flows
@@ -95,5 +101,5 @@ def _add(sums: Sums, move: Move) -> None:
         paid[5] += minor
     received = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
     received[2] += minor
-    # After both sides, since a payment within one bank takes nothing from it.
+    # Update the low point after both sides, because a payment within one bank uses no liquidity.
     paid[3] = min(paid[3], paid[2] - paid[1])

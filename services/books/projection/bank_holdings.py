@@ -1,7 +1,7 @@
-"""What all accounts of a bank hold together, written down for each quarter of an hour in which it changed: so a bank's position at any time is
-one look into the index, however many customers it has.
+"""Maintains each bank's total balance per asset for every 15-minute interval in which it changed.
 
-Within a network money only moves, so what all banks hold of an asset is what was ever issued of it.
+A bank's position at any time is then one index lookup, however many customers it has. Money never
+leaves the network, so the sum over all banks equals the amount issued.
 """
 
 from sqlalchemy import Connection, select, update
@@ -11,11 +11,11 @@ from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.tables import Tables
 
 Holdings = dict[tuple[int, int], tuple[int, int]]
-"""(bank, asset) → the last quarter in which it changed, and what it has been since."""
+"""Maps (bank, asset) to the last interval in which its total changed, and that total."""
 
 
 def last_holdings(connection: Connection, tables: Tables) -> Holdings:
-    """Read the last row of every bank and asset."""
+    """Return the latest total for every bank and asset."""
     holdings, banks, assets = tables.holdings.c, tables.banks.c, tables.assets.c
     quarter = (
         select(holdings.quarter)
@@ -42,7 +42,7 @@ def last_holdings(connection: Connection, tables: Tables) -> Holdings:
 
 
 def add_holdings(connection: Connection, tables: Tables, last: Holdings, net: Net) -> None:
-    """Write what these changes leave the banks with. `last` moves on with them."""
+    """Apply net changes to the banks' totals, in both the table and the `last` cache."""
     new: list[tuple[int, ...]] = []
     again: list[tuple[int, ...]] = []
     for (quarter, bank, asset), moved_minor in sorted(net.items()):

@@ -1,9 +1,10 @@
-"""The writer of the books: certified blocks become rows, in one transaction with the height.
+"""Writes certified blocks to the tables, in the same transaction as the new height.
 
     writer = BlockWriter()
     await database.write(writer.write, blocks)
 
-Killed at any moment, it goes on without a gap or a double row. Several blocks in one transaction cost much less than one each.
+After a crash, writing resumes without gaps or duplicates. Writing several blocks per transaction is
+much cheaper than writing them one at a time.
 """
 
 import gc
@@ -27,36 +28,44 @@ from tallystick.services.books.tables import FORMAT, GENERATIONS, STRETCH, Table
 
 
 class AnotherWriter(OperationalError):
-    """The books stand elsewhere than these blocks begin: somebody else writes them. Nothing was written."""
+    """The database is not at the expected height because another process writes to it. Nothing was
+    written.
+    """
 
     def __init__(self, height: int) -> None:
         self.height = height
-        """Where they stand."""
-        super().__init__(f"another process writes these books: they stand at block {height}")
+        """The database's actual height."""
+        super().__init__(
+            f"another process is writing to the books database, which is now at block {height}"
+        )
 
 
 class BlockWriter:
-    """Writes into one generation, or into whichever is current. Remembers balances between two calls, and notices by itself when what it
-    remembers is not what the database holds."""
+    """Writes blocks into a given table generation, or by default the current one.
+
+    It caches balances between calls, and discards the cache if it no longer matches the database.
+    """
 
     def __init__(self, number: int | None = None) -> None:
         self._number = number
         self._carried: Carried | None = None
 
     def write(self, connection: Connection, blocks: Sequence[Block]) -> None:
-        """Add these blocks, the first of which follows on the last one written, or raise `AnotherWriter`."""
+        """Write consecutive blocks. Raises `AnotherWriter` if they do not follow the last block
+        written.
+        """
         if not blocks:
             return
         found = standing(connection, self._number)
         if found is None:
-            raise OperationalError("the books have no tables yet")
+            raise OperationalError("the books database has no tables yet")
         if found.format != FORMAT:
             raise OperationalError(NEWER if found.format > FORMAT else OLDER)
         first, last = blocks[0].header, blocks[-1]
         if first.height != found.height + 1 or first.parent_link != found.link:
             raise AnotherWriter(found.height)
         carried = self._carried
-        self._carried = None  # whatever goes wrong now, nobody goes on from it
+        self._carried = None  # so that a failed write leaves no stale cache
         if carried is None or (carried.tables.generation, carried.link) != (
             found.number,
             found.link,
@@ -76,7 +85,9 @@ class BlockWriter:
 
 @contextmanager
 def _uncollected() -> Iterator[None]:
-    """Rows are many small objects, and none hangs in a circle: looking for one would take a tenth of the time."""
+    """Disable garbage collection temporarily. Rows have no cycles, and collection would take 10% of
+    the time.
+    """
     collecting = gc.isenabled()
     gc.disable()
     try:
@@ -129,7 +140,9 @@ def _write_accounts(connection: Connection, tables: Tables, sheet: Sheet) -> Non
 
 
 def _write_changes(connection: Connection, tables: Tables, sheet: Sheet) -> None:
-    """New tiers, and what an asset is that may have been named before it existed."""
+    """Write tier changes, and fill in the details of new assets, whose codes may already have
+    rows.
+    """
     accounts, assets = tables.accounts, tables.assets
     for position, account, tier in sheet.tiers:
         named = accounts.c.account == account
@@ -146,7 +159,7 @@ def _write_changes(connection: Connection, tables: Tables, sheet: Sheet) -> None
 def _stretch(
     connection: Connection, tables: Tables, account: int, asset: int, position: int
 ) -> tuple[int, ...]:
-    """The row over the last `STRETCH` entries up to this one."""
+    """Return the `stretches` row for the `STRETCH` entries that end at this position."""
     entries = tables.entries
     last = (
         select(entries.c.balance_minor, entries.c.position)

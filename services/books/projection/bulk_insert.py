@@ -1,4 +1,4 @@
-"""Many rows into one table, each way as quick as its database allows: prepared INSERTs for SQLite, binary COPY for PostgreSQL."""
+"""Bulk inserts, using multi-row INSERT statements for SQLite and binary COPY for PostgreSQL."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -8,14 +8,18 @@ from typing import Any, Final
 from sqlalchemy import Connection, Table, insert
 
 Rows = Sequence[tuple[Any, ...]]
-"""Values in the order of the table's columns."""
+"""Rows whose values are in the order of the table's columns."""
 
 TOGETHER: Final = 50
-"""Rows in one statement of SQLite: a third less time than one each, and far below the 32,766 values that one may have."""
+"""Rows per SQLite statement. A third faster than single rows, and far below the 32,766-value
+limit.
+"""
 
 
 def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
-    """Add the rows, in the transaction that runs. It has to end if this raises: some of them may be there."""
+    """Insert rows in the current transaction. On error, the caller must roll back the partial
+    insert.
+    """
     if not rows:
         return
     if connection.dialect.name == "sqlite":
@@ -40,7 +44,11 @@ def _insert_many(connection: Connection, table: Table, rows: Rows) -> None:
 
 @lru_cache(maxsize=64)
 def _statement(table: Table, dialect: Any, rows: int) -> str:
-    """An INSERT of so many rows. OR FAIL: to take back half a statement alone, SQLite would copy every page that it changes."""
+    """Return an INSERT statement for `rows` rows.
+
+    It uses OR FAIL, because SQLite would otherwise copy every changed page to allow a statement
+    rollback.
+    """
     one = str(insert(table).prefix_with("OR FAIL").compile(dialect=dialect))
     values = one[one.index("VALUES") + len("VALUES") :]
     return ",".join([one, *[values] * (rows - 1)])

@@ -1,7 +1,7 @@
-"""Transactions and outcomes of certified blocks, decoded as far as the books need them.
+"""Fast decoding of the transactions and outcomes in certified blocks.
 
-Their bytes were checked when they were ordered, and again against the block's roots: so no bound is looked at here, which takes a tenth of
-the time.
+The bytes were validated when they were ordered and verified against the block's roots, so bounds
+checks are skipped here for speed.
 """
 
 from typing import Final, TypeAlias
@@ -22,7 +22,7 @@ DECIDE: Final = NUMBER_OF[Decide]
 
 
 class Paid(Struct, array_like=True, frozen=True, gc=False):
-    """A `Transfer`."""
+    """A `Transfer`, decoded without validation."""
 
     kind: int
     chain: int
@@ -38,7 +38,7 @@ class Paid(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Found(Struct, array_like=True, frozen=True, gc=False):
-    """A `receipts.Finding`."""
+    """A `Finding`, decoded without validation."""
 
     rule: int
     version: int
@@ -49,7 +49,7 @@ class Found(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Ended(Struct, array_like=True, frozen=True, gc=False):
-    """A `receipts.Outcome`."""
+    """A transaction's `Outcome`, decoded without validation."""
 
     version: int
     lane: int
@@ -72,7 +72,7 @@ Pair: TypeAlias = tuple[Paid | Transaction, Ended]
 
 
 def _found(shown: bytes) -> tuple[Found, ...]:
-    """Findings that an outcome only commits to, as those of version 1. A share stands in basis points."""
+    """Convert separately stored findings to the version 1 form. Shares are in basis points."""
     return tuple(
         [
             Found(
@@ -89,7 +89,7 @@ _ended = msgspec.msgpack.Decoder(Ended).decode
 
 
 def pairs_of(block: Block) -> list[Pair]:
-    """Each transaction with what became of it in this block, and what rules saw."""
+    """Return each transaction in a block paired with its outcome, including the AML findings."""
     outcomes = [_ended(leaf) for leaf in block.outcomes[: len(block.bodies)]]
     if block.findings:
         outcomes = [
@@ -103,5 +103,5 @@ def pairs_of(block: Block) -> list[Pair]:
 
 
 def later_of(block: Block) -> list[Ended]:
-    """The outcomes of earlier payments that waited and ended in this block."""
+    """Return the outcomes of earlier held payments that ended in this block."""
     return [_ended(leaf) for leaf in block.outcomes[len(block.bodies) :]]

@@ -1,8 +1,8 @@
-"""Rows of payments that wait, and of their ends in later blocks.
+"""Writes the rows for held payments, and for their outcomes in later blocks.
 
-A payment that waits takes its money out of the payer's account at once. At its end, the money goes on to the payee, or back: so the
-entries give every balance. Decided here: which entries there are. The payer has one for the beginning and one for the end, the payee
-none before the money is his.
+A held payment debits the payer immediately. When it ends, the funds go to the payee or back to the
+payer, so the entries always explain the balance. The payer has one entry for the hold and one for
+its end. The payee has an entry only if the payment settles.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,11 +16,11 @@ from tallystick.services.books.projection.writer_cache import ASKED_AT_ONCE
 from tallystick.services.books.tables import Tables
 
 WAITS: Final = frozenset(map(int, INTERIM))
-"""Numbers of the statuses that a final outcome follows."""
+"""The interim status codes, each of which is later followed by a final outcome."""
 
 
 class Waiting(NamedTuple):
-    """A payment that waits, or did."""
+    """The details of a current or past held payment."""
 
     payer: int
     payer_bank: int | None
@@ -29,18 +29,20 @@ class Waiting(NamedTuple):
     asset: int
     amount_minor: int
     request: bytes | None
-    """What it names, as in `payments`."""
+    """What the payment refers to, as in `payments.request`."""
 
     @property
     def sides(self) -> tuple[tuple[int, int], ...]:
-        """(account, asset) of both."""
+        """The (account, asset) pairs of the payer and the payee."""
         return (self.payer, self.asset), (self.payee, self.asset)
 
 
 def waiting_before(
     connection: Connection, tables: Tables, ended: Iterable[Ended]
 ) -> dict[bytes, Waiting]:
-    """Return those of these payments that blocks in the database have left waiting, by digest."""
+    """Load the held payments that these outcomes end and that are already in the database, by
+    digest.
+    """
     waits = tables.waits.c
     payer, payee = tables.accounts.alias("payers"), tables.accounts.alias("payees")
     wanted = [each.digest for each in ended]
@@ -70,19 +72,22 @@ def waiting_before(
 def write_decisions(
     connection: Connection, tables: Tables, decisions: Sequence[tuple[bytes, int]]
 ) -> None:
-    """Note at which positions people decided about these payments. The one before the last stays: it may have taken two."""
+    """Record the positions of decisions on held payments. The last two are kept, for dual
+    approval.
+    """
     waits = tables.waits.c
     statement = (
         update(tables.waits)
         .where(waits.digest == bindparam("its_digest"))
         .values(first_decision=waits.decision, decision=bindparam("its_place"))
     )
-    for digest, position in decisions:  # one after the other: two may be about one payment
+    # sequentially, because two decisions may concern the same payment
+    for digest, position in decisions:
         connection.execute(statement, {"its_digest": digest, "its_place": position})
 
 
 def write_ends(connection: Connection, tables: Tables, ends: Sequence[tuple[bytes, int]]) -> None:
-    """Note at which positions these payments ended; they may have begun in the same blocks."""
+    """Record the positions at which these holds ended. A hold may have begun in the same batch."""
     if ends:
         statement = (
             update(tables.waits)

@@ -1,7 +1,7 @@
-"""What certified blocks add to each table.
+"""Builds the table rows for a batch of certified blocks.
 
-Decided here: which sides of a payment get an entry, and the balances after it. Not here: whether the blocks are genuine
-(`services.books.sync`).
+This module decides which sides of a payment get an entry, and computes the resulting balances. The
+blocks must already be verified.
 """
 
 from collections.abc import Iterable, Sequence
@@ -43,57 +43,61 @@ Row = tuple[Any, ...]
 SETTLED: Final = int(Status.SETTLED)
 _PAY: Final = (TRANSFER, ISSUE, PAYMENT)
 LOW: Final = 2**63 - 1
-"""The bits of a sum that `out_minor` has; `out_turns` has the others."""
+"""Mask for the bits of a cumulative outflow stored in `out_minor`. `out_turns` stores the rest."""
 _encode = msgspec.msgpack.Encoder().encode
 
 
 @dataclass(slots=True)
 class Sheet:
-    """New rows in the order of their tables' columns."""
+    """The rows and updates for one batch of blocks. Values are in table column order."""
 
     blocks: list[Row] = field(default_factory=list)
     accounts: dict[bytes, Row] = field(default_factory=dict)
-    """Account → its row, without an address."""
+    """The row of each new account, without its address."""
     opened: dict[bytes, Row] = field(default_factory=dict)
-    """The same of those that have a row already, since somebody named them too early."""
+    """Rows of newly opened accounts that already exist in the table because they were mentioned
+    earlier.
+    """
     addresses: dict[bytes, bytes] = field(default_factory=dict)
-    """Account → the address by which it wants to be found."""
+    """The preferred Ethereum address of each new account."""
     spenders: dict[int, tuple[bytes, ...]] = field(default_factory=dict)
-    """Account → addresses of the keys that each spend from it alone, where they have changed."""
+    """For each account whose keys changed, the addresses that can spend from it on their own."""
     assets: list[Row] = field(default_factory=list)
     payments: list[Row] = field(default_factory=list)
     entries: list[Row] = field(default_factory=list)
     stretches: list[tuple[int, int, int]] = field(default_factory=list)
-    """(account, asset, position) of each entry that ends one."""
+    """(account, asset, position) of each entry that completes a chunk."""
     waits: list[Row] = field(default_factory=list)
     begun: dict[bytes, Waiting] = field(default_factory=dict)
-    """The payments that begin to wait in these blocks, by digest."""
+    """The payments that become held in these blocks, by digest."""
     ends: list[tuple[bytes, int]] = field(default_factory=list)
-    """(digest, position of the final outcome) of each payment that waited and ended."""
+    """(digest, position of the final outcome) of each hold that ended."""
     decisions: list[tuple[bytes, int]] = field(default_factory=list)
-    """(digest of the payment, position) of each decision about a payment that waits."""
+    """(payment digest, position) of each decision on a held payment."""
     moves: list[Move] = field(default_factory=list)
     issued: Net = field(default_factory=dict)
-    """What banks' accounts got as new money."""
+    """The amounts issued to each bank's accounts."""
     changes: list[tuple[int, int, bytes]] = field(default_factory=list)
-    """(position, whether it changes tiers alone, signed bytes) of each change that settled."""
+    """(position, whether only tiers changed, signed bytes) of each settled governance change."""
     tiers: list[tuple[int, bytes, int]] = field(default_factory=list)
-    """(position, account, its new tier)."""
+    """(position, account, new tier) of each tier change."""
     founded: dict[str, NewAsset] = field(default_factory=dict)
-    """Assets that these blocks add, by code."""
+    """The assets added in these blocks, by code."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Read:
-    """A block's transactions with their outcomes, and whom and what they name."""
+    """A decoded block: its transactions and outcomes, and the accounts and assets that they
+    mention.
+    """
 
     pairs: list[Pair]
     sides: set[tuple[bytes, str]]
-    """(account, code) of everybody who pays or is paid."""
+    """(account, asset code) of every payer and payee."""
     others: list[Pair]
-    """What is no payment."""
+    """The transactions that are not payments."""
     later: list[Ended]
-    """How payments of earlier blocks ended in this one."""
+    """Outcomes of payments from earlier blocks that ended in this block."""
 
     @classmethod
     def of(cls, block: Block) -> "_Read":
@@ -106,7 +110,7 @@ class _Read:
 
 
 def sheet_of(connection: Connection, carried: Carried, blocks: Sequence[Block]) -> Sheet:
-    """The rows of these blocks. `carried` moves on with them."""
+    """Build the rows for these blocks, and update the writer's cache (`carried`) to match."""
     sheet = Sheet()
     read = [_Read.of(block) for block in blocks]
     sides = set[tuple[bytes, str]]().union(*(its.sides for its in read))
@@ -131,7 +135,7 @@ def sheet_of(connection: Connection, carried: Carried, blocks: Sequence[Block]) 
 
 
 def _parties(pair: Pair) -> tuple[bytes, ...]:
-    """Who signed, and who is paid, was opened, or gets other keys."""
+    """Return a transaction's signer and any account that it pays, opens or rekeys."""
     transaction, ended = pair
     if ended.kind in _PAY:
         return transaction.account, transaction.creditor  # type: ignore[union-attr]
@@ -141,19 +145,21 @@ def _parties(pair: Pair) -> tuple[bytes, ...]:
 
 
 def _founded(pairs: Iterable[Pair]) -> set[str]:
-    """Codes of the assets that these transactions want to add."""
+    """Return the codes of the assets that these transactions attempt to add."""
     changes = [transaction for transaction, _ in pairs if isinstance(transaction, Change)]
     return {asset.code for change in changes for asset in change.assets}
 
 
 def _all_named(carried: Carried, sides: Iterable[tuple[bytes, str]]) -> bool:
-    """Whether all of these have numbers."""
+    """Return whether all these accounts and asset codes already have internal numbers."""
     accounts, codes = carried.accounts, carried.codes
     return all(account in accounts and code in codes for account, code in sides)
 
 
 def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair]) -> None:
-    """Each account and code that a block names has a number afterwards, and a row when it is new."""
+    """Assign internal numbers to the new accounts and asset codes in a block, and add their
+    rows.
+    """
     accounts, codes = carried.accounts, carried.codes
     for at, pair in enumerate(pairs, first):
         transaction, ended = pair
@@ -175,7 +181,7 @@ def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair])
 
 
 def _change(sheet: Sheet, carried: Carried, at: int, change: Change) -> None:
-    """Limits, tiers and assets are others from here on."""
+    """Add the rows for a settled change to limits, tiers, assets or roles."""
     only_tiers = bool(change.tiers) and not (change.limits or change.assets or change.roles)
     sheet.changes.append((at, int(only_tiers), encode(change)))
     sheet.tiers += [(at, each.holder, each.tier) for each in change.tiers]
@@ -186,7 +192,7 @@ def _change(sheet: Sheet, carried: Carried, at: int, change: Change) -> None:
 
 
 def _open(sheet: Sheet, carried: Carried, at: int, transaction: Any, account: bytes) -> None:
-    """An account begins to exist."""
+    """Add the rows for a newly opened account."""
     number, _ = carried.accounts[account]
     bank = carried.accounts[transaction.account][1]
     carried.accounts[account] = number, bank
@@ -199,19 +205,20 @@ def _open(sheet: Sheet, carried: Carried, at: int, transaction: Any, account: by
 def _numbered(
     sheet: Sheet, carried: Carried, sides: Iterable[tuple[bytes, str]]
 ) -> set[tuple[int, int]]:
-    """(account, asset) of every entry that there may be, as the numbers that `entries` has for them."""
+    """Return the internal (account, asset) numbers of every entry that these blocks may create."""
     accounts, existing = carried.accounts, carried.existing
     numbered = {(accounts[account][0], existing.get(code, NO_ASSET)) for account, code in sides}
-    if sheet.founded:  # in the middle of these blocks: either may be meant
+    if sheet.founded:  # an asset is added within this batch, so either number may be needed
         fresh = [carried.codes[code] for code in sheet.founded]
         numbered |= {(account, asset) for account, _ in numbered for asset in fresh}
     return numbered
 
 
 def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pair]) -> None:
-    """The rows of a block's transactions, and their entries.
+    """Add the payment and entry rows for a block's transactions.
 
-    Nearly all of them are settled transfers. This loop writes those itself, since a call for each entry would take half as long again.
+    Nearly all are settled transfers. They are handled inline, because a function call per entry
+    would be 50% slower.
     """
     accounts, existing, last = carried.accounts, carried.existing, carried.last
     pay, enter, move = sheet.payments.append, sheet.entries.append, sheet.moves.append
@@ -254,7 +261,7 @@ def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pai
 def _write_other(
     sheet: Sheet, carried: Carried, at: int, quarter: int, pair: Pair, ends: tuple[int, int]
 ) -> None:
-    """The row of anything but a settled transfer, and its entry, if it is a payment."""
+    """Add the rows for any transaction other than a settled transfer."""
     transaction: Any
     transaction, ended = pair
     kind, reason = ended.kind, ended.reason
@@ -269,7 +276,11 @@ def _write_other(
         settled, waits = ended.status == SETTLED, ended.status in WAITS
         if kind == ISSUE and settled:
             _enter(sheet, carried, (payee, held, at, 1), None, amount_minor)
-            key = quarter, present(payee_bank, "an issue to nobody's account"), held
+            key = (
+                quarter,
+                present(payee_bank, "a settled issuance credits an account that has no bank"),
+                held,
+            )
             sheet.issued[key] = sheet.issued.get(key, 0) + amount_minor
         else:
             leaves_minor = amount_minor if settled or waits else 0
@@ -316,7 +327,9 @@ def _write_other(
 def _write_later(
     sheet: Sheet, carried: Carried, waiting: dict[bytes, Waiting], block: Block, its: _Read
 ) -> None:
-    """The rows of payments that had waited and ended in this block, and their entries: the money goes on, or back."""
+    """Add the rows for held payments that ended in this block, crediting the payee or refunding the
+    payer.
+    """
     quarter = block.header.time_ms // QUARTER_MS
     first = (block.header.height << INDEX_BITS) + len(its.pairs)
     for at, ended in enumerate(its.later, first):
@@ -334,7 +347,11 @@ def _write_later(
 
 
 def _said(findings: tuple[Found, ...]) -> bytes | None:
-    """The findings, if a rule said more than ALLOW, or had four fifths of its limit used. A score is nothing that is used up."""
+    """Return the encoded findings if a rule's result was not ALLOW or 80% of a limit was used, else
+    None.
+
+    The 80% test does not apply to fraud scores.
+    """
     for each in findings:
         is_near = 5 * each.observed_minor >= 4 * each.threshold_minor > 0 and each.rule != R28
         if each.outcome or is_near:
@@ -349,7 +366,10 @@ def _enter(
     other: int | None,
     received_minor: int,
 ) -> None:
-    """One entry on top of the last one; `place` is its (account, asset, position, side). Below 0: it left the account."""
+    """Append an entry and update the running totals. A negative `received_minor` is a debit.
+
+    `place` is the entry's (account, asset, position, side).
+    """
     number, balance_minor, out_minor = carried.last[place[:2]]
     number += 1
     balance_minor += received_minor

@@ -1,6 +1,6 @@
-"""Generations: which one the books show, and how one begins, with what the genesis document says.
+"""Creates table generations from the genesis document, and tracks which one is current.
 
-Not here: filling a new one beside the current one (`services.books.rebuild`).
+The rebuild module fills a new generation alongside the current one.
 """
 
 from typing import Final, NamedTuple
@@ -22,14 +22,20 @@ from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.sql_views import let_analyst_read, make_views
 from tallystick.services.books.tables import FORMAT, GENERATIONS, LASTING, Tables, tables_of
 
-NEWER: Final = "a newer release of Tallystick has written this database. Run that release, or name another database: it fills by itself"
-OLDER: Final = "an older release of Tallystick has written these tables: make them anew with `tallystick books rebuild`"
+NEWER: Final = (
+    "this database was written by a newer release of Tallystick. Run that release, or configure a "
+    "new, empty database; it will be filled from the nodes"
+)
+OLDER: Final = (
+    "these tables were written by an older release of Tallystick; run `tallystick books rebuild`"
+)
 
 
 def begin_books(connection: Connection, genesis: Genesis) -> None:
-    """Make the tables, where there are none yet. `OperationalError` when the books are another network's, or a newer release's.
+    """Create the tables of the books database if they do not exist.
 
-    An older release's stay as they are, and can be read: `rebuilding.renew` makes them anew.
+    Raises `OperationalError` if the database belongs to another network or a newer release. Tables
+    from an older release stay readable until `renew` rebuilds them.
     """
     if connection.dialect.name == "postgresql":  # two processes may start at once
         connection.execute(select(func.pg_advisory_xact_lock(_BEGINNING)))
@@ -40,7 +46,8 @@ def begin_books(connection: Connection, genesis: Genesis) -> None:
         make_views(connection, create_generation(connection, genesis, 1, "current"))
     elif found.genesis != genesis_hash(genesis):
         raise OperationalError(
-            "this database holds the books of another network. Name another database, or the genesis file that these books began with"
+            "this database belongs to another network. Configure a different database, or use "
+            "the genesis file that this one was created with"
         )
     elif found.format > FORMAT and found.state == "current":
         raise OperationalError(NEWER)
@@ -49,7 +56,9 @@ def begin_books(connection: Connection, genesis: Genesis) -> None:
 
 
 def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:
-    """The tables of a generation at height 0: root accounts and assets."""
+    """Create the tables of a generation at height 0, with the root accounts and assets from
+    genesis.
+    """
     tables, hash_ = tables_of(number), genesis_hash(genesis)
     tables.metadata.create_all(connection)
     link = Ledger(genesis, MemoryStore()).link
@@ -74,7 +83,7 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
 
 
 def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> None:
-    """The banks' own accounts, in the order of the document."""
+    """Write the banks and their root accounts, in the order of the genesis document."""
     chain = chain_of(genesis_hash(genesis))
     roots = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
     addresses = free_addresses(
@@ -94,11 +103,11 @@ def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> No
 
 
 _BEGINNING: Final = int.from_bytes(b"books")
-"""Number of the lock that whoever makes the first tables holds."""
+"""Id of the PostgreSQL advisory lock that is held while the initial tables are created."""
 
 
 class Standing(NamedTuple):
-    """How far a generation has come."""
+    """A table generation's number, format and last indexed block."""
 
     number: int
     format: int
@@ -107,7 +116,10 @@ class Standing(NamedTuple):
 
 
 def standing(connection: Connection, number: int | None = None) -> Standing | None:
-    """Of a generation, or of the current one. In a writing transaction nobody else changes it until that ends."""
+    """Return the state of a generation (default: the current one), or None if it does not exist.
+
+    In a write transaction, the row stays locked until the transaction ends.
+    """
     chosen = GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
     columns = select(*(GENERATIONS.c[name] for name in Standing._fields))
     found = connection.execute(columns.where(chosen).with_for_update()).one_or_none()

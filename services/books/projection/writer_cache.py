@@ -1,5 +1,6 @@
-"""What a writer remembers from one block to the next, so that it seldom reads: numbers of accounts and codes, and the last entry of each
-account and asset. Bounded; what is forgotten is read again.
+"""The block writer's cache of account numbers, asset numbers and each account's latest entry.
+
+It avoids most reads between blocks. Its size is limited, and evicted values are read again.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,41 +13,47 @@ from tallystick.services.books.projection.bank_holdings import last_holdings
 from tallystick.services.books.tables import Tables
 
 REMEMBERED_MAX: Final = 100_000
-"""Accounts, and last entries: 19 and 31 MB."""
+"""Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
 ASKED_AT_ONCE: Final = 500
 NO_ASSET: Final = 0
-"""Number in `entries` of every code that does not exist."""
+"""The asset number used in `entries` for all invalid asset codes."""
 
 
 Last = tuple[int, int, int]
-"""Of an account and asset, after its last entry: how many there are, the balance, all that ever went out."""
+"""Running totals of an account in one asset: (entry count, balance, cumulative outflow)."""
 
 NOTHING: Final[Last] = (0, 0, 0)
 
 
 @dataclass(slots=True)
 class Carried:
-    """Of one generation, as of the block with this link."""
+    """The block writer's cached state for one table generation, valid as of the block with hash
+    `link`.
+    """
 
     tables: Tables
     link: bytes = b""
     accounts: dict[bytes, tuple[int, int | None]] = field(default_factory=dict)
-    """Account → its number, and its bank if it exists."""
+    """Maps an account to its internal number and its bank (None if it has not been opened)."""
     accounts_next: int = 0
     existing: dict[str, int] = field(default_factory=dict)
-    """Codes of the assets that exist → their numbers."""
+    """Maps the codes of existing assets to their internal numbers."""
     codes: dict[str, int] = field(default_factory=dict)
-    """The same, and codes that only somebody's mistake names."""
+    """Like `existing`, but also includes invalid codes that transactions have used."""
     codes_next: int = 0
     serials: dict[int | None, int] = field(default_factory=dict)
-    """Bank → the last serial that the ledger gave to an account of it."""
+    """Maps a bank to the serial number of its newest account."""
     last: dict[tuple[int, int], Last] = field(default_factory=dict)
-    """(account, asset) → its last entry."""
+    """Maps (account, asset) to its latest running totals."""
     holdings: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
-    """(bank, asset) → the last quarter of an hour in which the bank's holding changed, and what it has been since."""
+    """Maps (bank, asset) to the last 15-minute interval in which its total changed, and that
+    total.
+    """
 
     def begin(self, connection: Connection) -> None:
-        """Read what has to be known whole."""
+        """Load the state that must be fully cached: counters, serial numbers, assets and bank
+        holdings.
+        """
         accounts, assets = self.tables.accounts, self.tables.assets
         highest = connection.execute(select(func.max(accounts.c.number))).scalar_one()
         self.accounts_next = highest + 1
@@ -61,24 +68,26 @@ class Carried:
         self.holdings = last_holdings(connection, self.tables)
 
     def name_account(self, account: bytes) -> int:
-        """The number of an account that nobody has named before. Its bank is known once it is opened."""
+        """Assign an internal number to a newly seen account. Its bank is unknown until it is
+        opened.
+        """
         number, self.accounts_next = self.accounts_next, self.accounts_next + 1
         self.accounts[account] = number, None
         return number
 
     def name_code(self, code: str) -> int:
-        """The number of a code that nobody has named before."""
+        """Assign an internal number to a newly seen asset code."""
         number, self.codes_next = self.codes_next, self.codes_next + 1
         self.codes[code] = number
         return number
 
     def next_serial(self, bank: int | None) -> int:
-        """The ledger counts the accounts of each bank."""
+        """Advance and return a bank's account serial number, matching the ledger's own counter."""
         self.serials[bank] += 1
         return self.serials[bank]
 
     def know_accounts(self, connection: Connection, wanted: Iterable[bytes]) -> None:
-        """Read the accounts that are not remembered. Those without a row stay unknown."""
+        """Load the accounts in `wanted` that are not cached. Accounts without a row are skipped."""
         if len(self.accounts) > REMEMBERED_MAX:
             self.accounts.clear()
         table = self.tables.accounts
@@ -90,7 +99,7 @@ class Carried:
                 self.accounts[account] = number, participant
 
     def know_codes(self, connection: Connection, wanted: Iterable[str]) -> None:
-        """Read the codes that are not remembered. Those without a row stay unknown."""
+        """Load the asset codes in `wanted` that are not cached. Codes without a row are skipped."""
         if len(self.codes) > REMEMBERED_MAX:
             self.codes = dict(self.existing)
         table = self.tables.assets
@@ -102,7 +111,7 @@ class Carried:
                 self.codes[code] = number
 
     def know_last(self, connection: Connection, wanted: Iterable[tuple[int, int]]) -> None:
-        """Read the last entries that are not remembered."""
+        """Load the latest running totals for the (account, asset) pairs that are not cached."""
         if len(self.last) > REMEMBERED_MAX:
             self.last.clear()
         for some in _in_parts([each for each in wanted if each not in self.last]):
@@ -121,7 +130,10 @@ def _in_parts(wanted: list[Any]) -> Iterable[list[Any]]:
 
 
 def _last_entries(tables: Tables, wanted: Sequence[tuple[int, int]]) -> Any:
-    """One look into the index for each column: both databases do that, whatever they think of the table's size."""
+    """Build the query for the latest entry of each (account, asset) pair.
+
+    One subquery per column makes both databases use the index, whatever their table statistics say.
+    """
     asked = (
         values(column("account", Integer), column("asset", Integer), name="asked")
         .data(wanted)

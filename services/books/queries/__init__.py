@@ -1,4 +1,7 @@
-"""What the books answer: plain functions whose first argument is a `Look`, for the interface, the streams and the pages alike."""
+"""Queries of the books service, shared by the HTTP API, the event streams and the web pages.
+
+Each query is a plain function whose first argument is a read snapshot (`Look`).
+"""
 
 from tallystick.services.books.queries.account_balances import (
     HeldAccount,

@@ -1,4 +1,4 @@
-"""Accounts with what they hold, in the order in which they were opened, or those with the most of an asset first."""
+"""Lists accounts with their balances, in opening order or by largest balance in one asset."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -23,33 +23,36 @@ from tallystick.services.books.view_models import Balance, KnownAccount
 from tallystick.services.books.visibility import Viewer
 
 SORTED_MAX: Final = 100_000
-"""Accounts that are sorted by what they hold: a look into the index for each."""
+"""Maximum number of accounts that can be sorted by balance. Each costs one index lookup."""
 
 
 @dataclass(frozen=True, slots=True)
 class WantedAccounts:
-    """Which accounts. A field that is None leaves nothing out."""
+    """Filters and paging for the account list. A filter that is None matches every account."""
 
     bank: int | None = None
     asset: str | None = None
-    """Only those that hold some of it, the most first."""
+    """Match only accounts that hold this asset, and sort them by descending balance."""
     least_minor: int = 1
-    """Of that asset."""
+    """Minimum balance in `asset`, in minor units."""
     after: bytes | None = None
-    """The last account of the page before."""
+    """Cursor: the last account of the previous page."""
     limit: int = 50
 
 
 @dataclass(frozen=True, slots=True)
 class HeldAccount:
-    """An account, and what it holds."""
+    """An account and its balances."""
 
     known: KnownAccount
     balances: tuple[Balance, ...]
 
 
 def held_accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> tuple[HeldAccount, ...]:
-    """Return one page of the accounts that the viewer may ask for. `Refused(OVERSIZED)` where there are too many to sort."""
+    """Return one page of the accounts that the viewer may read, with their balances.
+
+    Raises `Refused(OVERSIZED)` if there are too many accounts to sort by balance.
+    """
     if wanted.asset is None:
         known = accounts_of(look, viewer, wanted.bank, wanted.after, wanted.limit)
         return tuple(
@@ -75,14 +78,15 @@ def _some(held: Sequence[Balance]) -> tuple[Balance, ...]:
 
 
 def _richest(look: Look, viewer: Viewer, wanted: WantedAccounts, asset: int) -> Select[Any]:
-    """Select the accounts with the most of an asset."""
+    """Build the query for the accounts with the largest balances in an asset."""
     accounts, entries = look.tables.accounts.c, look.tables.entries.c
     within = _within(look, viewer, wanted.bank)
     some = select(accounts.number).where(*within).limit(SORTED_MAX + 1).subquery()
     if (look.connection.scalar(select(func.count()).select_from(some)) or 0) > SORTED_MAX:
         raise Refused(
             RejectReason.OVERSIZED,
-            f"There are more than {SORTED_MAX:,} accounts: too many to sort by what they hold. Choose one bank, or ask the view v1_balances.",
+            f"More than {SORTED_MAX:,} accounts cannot be sorted by balance. Filter by bank, "
+            "or query the SQL view v1_balances.",
         )
     minor = (
         select(entries.balance_minor)
@@ -119,7 +123,7 @@ def _richest(look: Look, viewer: Viewer, wanted: WantedAccounts, asset: int) -> 
 
 
 def _within(look: Look, viewer: Viewer, bank: int | None) -> Sequence[ColumnElement[bool]]:
-    """The conditions that leave the accounts which the viewer may ask for, of one bank or of all."""
+    """Return SQL conditions that match the accounts the viewer may read, optionally of one bank."""
     accounts = look.tables.accounts.c
     found: list[ColumnElement[bool]] = [accounts.opened <= last_of(look.as_of.height)]
     if viewer.is_customer:

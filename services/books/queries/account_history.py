@@ -1,4 +1,4 @@
-"""One account's history, and its balances at any height."""
+"""Queries for an account's history and for its balances at any block height."""
 
 from collections.abc import Mapping
 
@@ -35,9 +35,11 @@ from tallystick.services.books.visibility import Viewer
 def balances(
     look: Look, viewer: Viewer, account: bytes, at: int | None = None
 ) -> tuple[Balance, ...]:
-    """What the account held after block `at`, or holds now, by asset code: every asset that it ever had to do with.
+    """Return the account's balances after block `at` (default: the latest block), sorted by asset
+    code.
 
-    `Refused(NOT_READY)` for a height that the books have not come to.
+    Includes every asset that the account has ever used. Raises `Refused(NOT_READY)` if the block
+    has not been indexed yet.
     """
     number = own_account(look, viewer, account)
     height = height_of(look, at)
@@ -54,15 +56,15 @@ def balances(
 
 
 def history(look: Look, viewer: Viewer, account: bytes, wanted: Wanted) -> Page[Line]:
-    """One page of what happened in an account, over all its assets, in ledger order or against it.
+    """Return one page of an account's history across all its assets, oldest or newest first.
 
-    `Refused(FOREIGN_ACCOUNT)` unless the viewer may ask for it.
+    Raises `Refused(FOREIGN_ACCOUNT)` if the viewer may not read the account.
     """
     return _lines(look, viewer, {account: own_account(look, viewer, account)}, wanted)
 
 
 def own_entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
-    """Return one page of what happened in the accounts that a customer's token names."""
+    """Return one page of the combined history of the accounts listed in a customer's token."""
     accounts = {account: account_number(look, account) for account in sorted(viewer.accounts)}
     return _lines(look, viewer, accounts, wanted)
 
@@ -81,7 +83,7 @@ def _lines(look: Look, viewer: Viewer, accounts: Mapping[bytes, int], wanted: Wa
 
 
 def ranges_of(look: Look, viewer: Viewer, accounts: tuple[int, ...], wanted: Wanted) -> list[Range]:
-    """Return the index ranges that hold the wanted entries of these accounts."""
+    """Return the index ranges that contain these accounts' entries matching the query."""
     conditions = fitting(look, viewer, wanted)
     if conditions is None:
         return []
@@ -103,7 +105,7 @@ def ranges_of(look: Look, viewer: Viewer, accounts: tuple[int, ...], wanted: Wan
 
 
 def _with(look: Look, wanted: Wanted, other: ColumnElement[int]) -> list[ColumnElement[bool]]:
-    """Return the condition on the counterparty, none if any will do."""
+    """Return the SQL conditions for the counterparty filter, or an empty list if it is not set."""
     if wanted.other is None:
         return []
     if isinstance(wanted.other, bytes):
@@ -112,14 +114,18 @@ def _with(look: Look, wanted: Wanted, other: ColumnElement[int]) -> list[ColumnE
 
 
 def height_of(look: Look, at: int | None) -> int:
-    """Return the height `at`, or the newest one for None. `Refused(NOT_READY)` if the books have not come to it."""
+    """Return `at`, or the latest height if `at` is None.
+
+    Raises `Refused(NOT_READY)` if the block has not been indexed yet.
+    """
     if at is None:
         return look.as_of.height
     if at < 0:
-        raise Refused(RejectReason.BAD_REQUEST, "A height is 0 or more.")
+        raise Refused(RejectReason.BAD_REQUEST, "The block height must not be negative.")
     if at > look.as_of.height:
         raise Refused(
             RejectReason.NOT_READY,
-            f"The books have come to block {look.as_of.height}, not to block {at} yet.",
+            f"Block {at} has not been indexed yet. The latest indexed block is "
+            f"{look.as_of.height}.",
         )
     return at

@@ -1,6 +1,7 @@
-"""Which accounts there are, and how much of its limits an account has used.
+"""Lists accounts and reports how much of its AML limits each account has used.
 
-The sums are those of the rules (`contracts.aml`): an entry carries all that ever left, so 24 hours are the difference of two rows.
+The totals match those of the AML rules (`contracts.aml`). Each entry stores the account's
+cumulative outflow, so a 24-hour total is the difference between two rows.
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,11 +35,11 @@ from tallystick.services.books.view_models import KnownAccount, Usage
 from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_MAX: Final = 200
-"""On one page."""
+"""Maximum number of accounts per page."""
 NOTED_MAX: Final = 1_000
-"""Payments with findings that are read to find out who is near a limit."""
+"""Maximum number of payments with findings that are scanned for accounts near a limit."""
 NEAR: Final = Fraction(4, 5)
-"""An account that has used this part of its limit is near it."""
+"""Fraction of its limit that an account must have used to count as near the limit."""
 
 
 def accounts_of(
@@ -48,8 +49,11 @@ def accounts_of(
     after: bytes | None = None,
     limit: int = 50,
 ) -> tuple[KnownAccount, ...]:
-    """Accounts whose history the viewer may ask for, of one bank or of all: each bank's root account first, then in the order in which
-    they were opened. `after`: the last one of the page before."""
+    """Return one page of the accounts that the viewer may read, of one bank or of all banks.
+
+    Each bank's root account comes first, followed by its other accounts in opening order. `after`
+    is the last account of the previous page.
+    """
     limit = max(1, min(limit, ACCOUNTS_MAX))
     if viewer.is_customer:
         found = _known(look, viewer.accounts)
@@ -70,7 +74,7 @@ def accounts_of(
     found = []
     chain = chain_of(genesis_hash(look.genesis))
     for bank in banks:
-        # The ledger makes an account's id from its bank and serial, so no index by bank is needed.
+        # Account ids are derived from the bank and serial number, so no index by bank is needed.
         wanted = range(serial, serial + limit - len(found))
         ids = [account_id(chain, ParticipantId(bank), each) for each in wanted]
         found += sorted(_known(look, ids), key=lambda each: each.serial)
@@ -81,7 +85,7 @@ def accounts_of(
 
 
 def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
-    """Those of these accounts that exist, by account."""
+    """Return the accounts among `ids` that exist, sorted by id."""
     columns = look.tables.accounts.c
     rows = look.connection.execute(
         select(columns.account, columns.participant, columns.serial, tier_at(look))
@@ -99,8 +103,10 @@ def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
 
 
 def usage(look: Look, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
-    """What the account may still send of each asset that it ever held. Nothing for a customer's own token: what a rule sees is for his
-    bank."""
+    """Return the account's limit usage for each asset that it has ever held.
+
+    Returns an empty tuple for a customer's token, because AML data is visible only to the bank.
+    """
     number = own_account(look, viewer, account)
     if viewer.is_customer:
         return ()
@@ -110,8 +116,11 @@ def usage(look: Look, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
 
 
 def allowance(look: Look, viewer: Viewer, account: bytes, code: str) -> Usage | None:
-    """How much of an asset an account may still send, also for its customer: both limits are public, and the sums are his own payments. None
-    if it holds none of the asset."""
+    """Return how much of an asset the account may still send, or None if it has never held the
+    asset.
+
+    Customers may see this too: both limits are public, and the totals are their own payments.
+    """
     number = own_account(look, viewer, account)
     held = assets(look, assets_held(look, number))
     wanted = [(number, asset) for asset, found in held.items() if found.code == code]
@@ -119,9 +128,9 @@ def allowance(look: Look, viewer: Viewer, account: bytes, code: str) -> Usage | 
 
 
 def near_limits(look: Look, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...]:
-    """Accounts that have used at least four fifths of their limit for 24 hours, the fullest first.
+    """Return the accounts that have used at least 80% of their 24-hour limit, highest usage first.
 
-    Found among the newest payments of which a rule said so: at most `NOTED_MAX` of them are read.
+    Candidates come from the newest `NOTED_MAX` payments with AML findings.
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
@@ -132,7 +141,9 @@ def near_limits(look: Look, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...
 
 
 def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
-    """(account, asset) of payers that were near a limit within the last 24 hours, those who were nearest first."""
+    """Return (account, asset) for payers that were near a limit in the last 24 hours, nearest
+    first.
+    """
     payments = look.tables.payments.c
     newest = (
         select(payments.position, payments.payer, payments.asset, payments.findings)
@@ -157,7 +168,9 @@ def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
 
 
 def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
-    """How full the limits of these (account, asset) are, as the next payment would meet them."""
+    """Yield the limit usage of each (account, asset) pair, as it would apply to the next
+    payment.
+    """
     pairs = list(pairs)
     people, codes = (
         parties(look, {each for each, _ in pairs}),
@@ -183,7 +196,10 @@ def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
 
 
 def _set_aside(look: Look, account: int, asset: int, since: int) -> int:
-    """What left the account to wait for a person: a person looks at it, so no limit counts it, however it ends."""
+    """Return the total of the account's payments held for review since position `since`.
+
+    Held payments are reviewed manually, so they never count toward a limit, whatever their outcome.
+    """
     waits = look.tables.waits.c
     amounts = look.connection.scalars(
         select(waits.amount_minor).where(
@@ -204,7 +220,7 @@ def _tiers(look: Look, numbers: Iterable[int]) -> dict[int, int]:
 
 
 def _since(look: Look) -> int:
-    """The first position that counts for the rolling 24 hours."""
+    """Return the first position in the rolling 24-hour window."""
     begin_ms = (hour_of(look.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
     return first_of(height_at(look, begin_ms - 1) + 1)
 

@@ -1,7 +1,8 @@
-"""Which AML limits, roles and assets hold: those of genesis with every change that has settled since, as of the block that is looked at.
+"""Derives the AML limits and assets in force at the snapshot's height.
 
-The changes are few, and their signed bytes stand in a table of their own. Not here: how much of a limit an account has used (`account_lookup`),
-who changed what (`governance_changes`).
+They are the genesis values with every settled governance change applied. Changes are few, and their
+signed bytes are stored in a separate table. Limit usage and the audit log of changes are in other
+modules.
 """
 
 from collections.abc import Callable, Iterable
@@ -23,25 +24,30 @@ _REMEMBERED: Final = 16
 
 
 class Settled(NamedTuple):
-    """A change that settled, and its position."""
+    """A settled governance change and its ledger position."""
 
     position: int
     change: Change
 
     @property
     def height(self) -> int:
-        """Of its block."""
+        """The height of the block that contains the change."""
         return self.position >> INDEX_BITS
 
 
 def limits_now(look: Look, viewer: Viewer | None = None) -> tuple[Limit, ...]:
-    """Return the limits that count for the next block. Everybody may know them: they are public on the ledger."""
+    """Return the AML limits that apply to the next block. Limits are public, so any viewer may see
+    them.
+    """
     del viewer
     return limits_by_height(look)(look.as_of.height + 1)
 
 
 def limits_by_height(look: Look) -> Callable[[int], tuple[Limit, ...]]:
-    """Return a function that tells the limits that count in the block of a height. The changes are read once."""
+    """Return a function that maps a block height to the AML limits in force in that block.
+
+    The changes are read only once.
+    """
     changes = rule_changes(look)
 
     def limits_at(height: int) -> tuple[Limit, ...]:
@@ -52,7 +58,10 @@ def limits_by_height(look: Look) -> Callable[[int], tuple[Limit, ...]]:
 
 
 def limits_of_any_format(look: Look) -> tuple[Limit, ...]:
-    """As `limits_now`, also in tables of earlier releases. It reads all changes, those of tiers as well."""
+    """Return the same limits as `limits_now`, but also support tables written by earlier releases.
+
+    This reads all changes, including tier changes.
+    """
     changes = look.tables.changes.c
     rows = look.connection.execute(
         select(changes.position, changes.body)
@@ -64,7 +73,7 @@ def limits_of_any_format(look: Look) -> tuple[Limit, ...]:
 
 
 def asset_codes(look: Look, viewer: Viewer | None = None) -> tuple[str, ...]:
-    """Return the codes of all assets, those that were added since genesis as well."""
+    """Return the codes of all assets, including those added after genesis."""
     del viewer
     added = (
         asset.code
@@ -76,9 +85,12 @@ def asset_codes(look: Look, viewer: Viewer | None = None) -> tuple[str, ...]:
 
 
 def rule_changes(look: Look) -> tuple[Settled, ...]:
-    """Return every change but those of tiers alone, in ledger order, also those after the block that is looked at."""
+    """Return all governance changes except tier-only ones, in ledger order.
+
+    Includes changes after the snapshot's height.
+    """
     changes = look.tables.changes.c
-    few = changes.only_tiers == literal_column("0")  # spelled as in the index
+    few = changes.only_tiers == literal_column("0")  # must match the index predicate exactly
     rows = look.connection.execute(
         select(changes.position, changes.body).where(few).order_by(changes.position)
     )
@@ -87,12 +99,12 @@ def rule_changes(look: Look) -> tuple[Settled, ...]:
 
 @lru_cache(maxsize=1_024)
 def change_in(body: bytes) -> Change:
-    """Return the change whose signed bytes these are."""
+    """Decode a governance change from its signed bytes."""
     change = decode_canonical(body)
     return (
         change
         if isinstance(change, Change)
-        else broken("the books' table of changes holds another kind of transaction")
+        else broken("the changes table contains a transaction that is not a governance change")
     )
 
 
@@ -106,12 +118,12 @@ def _decided(rules: tuple[RuleEntry, ...], changes: tuple[Settled, ...]) -> tupl
 
 
 def founded(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
-    """Return the limits of the genesis document."""
+    """Return the initial limits defined in the genesis document."""
     return tuple(
         Limit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor) for rule in rules
     )
 
 
 def end_of(look: Look) -> int:
-    """Return the last position that is looked at."""
+    """Return the last ledger position that the snapshot includes."""
     return last_of(look.as_of.height)

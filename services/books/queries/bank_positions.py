@@ -1,6 +1,7 @@
-"""What whole banks hold over all their accounts, and how much money there is: each asset with its issuer.
+"""Queries for each bank's total holdings and for the supply of each asset.
 
-Money that waits for a decision or for cover still counts as the payer's bank's. A bank sees itself, a supervisor all banks.
+Funds of held or queued payments still count toward the payer's bank. A bank sees only itself, and a
+supervisor sees all banks.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,7 +24,9 @@ from tallystick.services.books.visibility import Viewer
 
 
 def positions(look: Look, viewer: Viewer, bank: int | None = None) -> tuple[Position, ...]:
-    """Return what each bank holds of each asset, over all its accounts; of one bank or of all that the viewer may see."""
+    """Return each visible bank's total balance per asset across all its accounts, optionally for
+    one bank.
+    """
     seen = None if viewer.everything else viewer.bank
     if not viewer.everything and seen is None:
         return ()
@@ -43,7 +46,9 @@ def positions(look: Look, viewer: Viewer, bank: int | None = None) -> tuple[Posi
 
 
 def supplies(look: Look, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
-    """Return how much there is of each asset, who issued it, and how much of that since a time; for supervisors."""
+    """Return each asset's supply, its issuer and the amount issued since `since_ms`. Supervisors
+    only.
+    """
     if not viewer.everything:
         return ()
     held, table = _held(look), look.tables.assets.c
@@ -73,7 +78,7 @@ def supplies(look: Look, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
 
 
 def _held(look: Look) -> Mapping[tuple[int, int], int]:
-    """(bank, asset) → what all its accounts hold: one seek for each."""
+    """Return the total balance for each (bank, asset), using one index seek per pair."""
     holdings, banks, table = look.tables.holdings.c, look.tables.banks, look.tables.assets
     balance = (
         select(holdings.balance_minor)

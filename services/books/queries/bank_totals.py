@@ -1,8 +1,8 @@
-"""Sums for each bank over a day or a few: what it sent and received, how much liquidity it used, what was rejected and why.
+"""Per-bank totals over up to a week: amounts sent and received, liquidity used and rejections.
 
-They are added up from `tables.flows`, which has one row for each bank, asset and quarter of an hour, so a day of millions of payments is
-a few hundred rows. A period is widened to whole quarters. A supervisor sees all banks, a bank only itself, and a token that is bound to
-single accounts sees none of these sums.
+Totals come from `tables.flows`, which has one row per bank, asset and 15-minute interval, so a day
+with millions of payments takes a few hundred rows. Periods are rounded outward to whole intervals.
+A supervisor sees all banks, a bank sees only itself, and an account-bound token sees no totals.
 """
 
 from collections import defaultdict
@@ -21,9 +21,9 @@ from tallystick.services.books.view_models import Flow, Quarter, Refusals
 from tallystick.services.books.visibility import Viewer
 
 DAYS_MAX: Final = 7
-"""The longest period, in days."""
+"""Maximum length of a period, in days."""
 USUAL_DAYS: Final = 7
-"""The average of so many days before counts as usual."""
+"""Number of preceding days that are averaged to get the baseline."""
 _DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
 
@@ -65,7 +65,11 @@ def flows(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, .
 
 
 def _liquidity_max(quarters: Iterable[Row[Any]]) -> int:
-    """Return the largest amount by which the payments that a bank had sent exceeded those that it had received. Takes quarters in order of time."""
+    """Return a bank's peak net outflow: the most by which its payments sent exceeded those
+    received.
+
+    `quarters` must be in chronological order.
+    """
     net = lowest = 0
     for row in quarters:
         lowest = min(lowest, net + row.lowest_minor)
@@ -76,7 +80,7 @@ def _liquidity_max(quarters: Iterable[Row[Any]]) -> int:
 def throughput(
     look: Look, viewer: Viewer, asset: str, from_ms: int, to_ms: int
 ) -> tuple[Quarter, ...]:
-    """Return what was paid of an asset in each quarter of an hour; quarters without a payment are left out."""
+    """Return the settled volume of an asset per 15-minute interval, omitting empty intervals."""
     table = look.tables.flows.c
     rows = look.connection.execute(
         select(table.quarter, table.out_minor, table.payments)
@@ -104,7 +108,10 @@ def _quarter_of(row: Row[Any, Any, Any]) -> int:
 
 
 def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refusals, ...]:
-    """Return how many payments did not settle, by reason and asset, the most frequent first, each with the usual number for that time of day."""
+    """Count the payments that did not settle, by reason and asset, most frequent first.
+
+    Each count comes with the baseline for the same time of day.
+    """
     table = look.tables.flows.c
     low, high = from_ms // QUARTER_MS, -(-min(to_ms, look.as_of.time_ms + 1) // QUARTER_MS)
     rows = look.connection.execute(
@@ -133,7 +140,7 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
             usual=usual[reason, asset] / USUAL_DAYS,
         )
         for reason, asset in now.keys() | usual.keys()
-        if reason in BY_NUMBER  # not a reason of a later release
+        if reason in BY_NUMBER  # skip reasons added by a later release
     ]
     return tuple(
         sorted(found, key=lambda each: (-each.payments, each.reason.number, str(each.asset)))
@@ -141,18 +148,23 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
 
 
 def _seen(look: Look, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
-    """Return the condition that leaves only the banks whose sums the viewer may see."""
+    """Return SQL conditions that match only the banks whose totals the viewer may see."""
     if viewer.everything:
         return ()
-    bank = -2 if viewer.bank is None else viewer.bank  # no bank has that number
+    bank = -2 if viewer.bank is None else viewer.bank  # matches no bank
     return (look.tables.flows.c.bank == bank,)
 
 
 def _within(
     look: Look, from_ms: int, to_ms: int, days_before: int = 0
 ) -> Sequence[ColumnElement[bool]]:
-    """Return the condition for the quarters of a period, and of `days_before` days before it."""
+    """Return SQL conditions for the 15-minute intervals of a period and the `days_before` days
+    before it.
+    """
     if not 0 <= to_ms - from_ms <= DAYS_MAX * _DAY_MS:
-        raise Refused(RejectReason.BAD_REQUEST, f"Banks are compared over {DAYS_MAX} days at most.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            f"The period for bank totals must be between 0 and {DAYS_MAX} days long.",
+        )
     quarter, begin_ms = look.tables.flows.c.quarter, from_ms - days_before * _DAY_MS
     return quarter >= begin_ms // QUARTER_MS, quarter < -(-to_ms // QUARTER_MS)

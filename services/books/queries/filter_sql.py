@@ -1,7 +1,7 @@
-"""Turns the filters of `Wanted`, and what the viewer may see, into SQL conditions on payments.
+"""Translates query filters (`Wanted`) and visibility rules into SQL conditions on payments.
 
-`row_mapping` checks each row again before it is shown. The conditions are needed all the same: a search for something that the viewer may not see
-must find nothing, or the number of its results would tell him.
+Each row is checked again before it is shown, but the SQL conditions are still required: a search
+for hidden data must match nothing, or the number of results would leak it.
 """
 
 from sqlalchemy import ColumnElement, and_, or_
@@ -13,7 +13,11 @@ from tallystick.services.books.visibility import RULED, Viewer
 
 
 def fitting(look: Look, viewer: Viewer, wanted: Wanted) -> list[ColumnElement[bool]] | None:
-    """Return the conditions on status, reason, amount and the payer's bank; None if no payment can fit. Asset, `other` and id are left to the caller."""
+    """Return SQL conditions for the status, reason, amount and payer's bank, or None if nothing can
+    match.
+
+    The caller applies the asset, counterparty and id filters.
+    """
     payments = look.tables.payments.c
     conditions: list[ColumnElement[bool]] = []
     if wanted.amount_min is not None:
@@ -34,7 +38,10 @@ def fitting(look: Look, viewer: Viewer, wanted: Wanted) -> list[ColumnElement[bo
 
 
 def known_to(look: Look, viewer: Viewer) -> list[ColumnElement[bool]]:
-    """Return the conditions that leave what the viewer may know of: a bank sees what its accounts paid or were paid, a supervisor everything."""
+    """Return SQL conditions that match only the payments the viewer may see.
+
+    A bank sees the payments that its accounts sent or received. A supervisor sees all payments.
+    """
     if viewer.everything:
         return []
     payments, bank = look.tables.payments.c, viewer.bank or 0

@@ -1,6 +1,6 @@
-"""What somebody wants to see of a history: where to begin, which way to go, and what to leave out.
+"""The filters, sort order and cursor of a payment or history query.
 
-A field that is None leaves nothing out. Not here: who may see it (`seeing`), how it is found (`index_scan`).
+A filter that is None matches everything. Visibility rules and query execution are in other modules.
 """
 
 from dataclasses import dataclass, replace
@@ -16,62 +16,69 @@ from tallystick.services.books.cursor import Place
 from tallystick.services.books.view_models import Page
 
 LIMIT_MAX: Final = 200
-"""Lines on one page."""
+"""Maximum number of lines per page."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The filters of one question, and where its page begins. `Refused(BAD_REQUEST)` if no payment could ever fit."""
+    """The filters and paging options of a payment query.
+
+    Raises `Refused(BAD_REQUEST)` if a value is out of range.
+    """
 
     after: Place | None = None
-    """Only what stands behind this place: where a stream goes on."""
+    """Match only payments after this position. Streams resume from here."""
     before: Place | None = None
-    """Only what stands in front of this place: where a page with the newest first goes on."""
+    """Match only payments before this position. Newest-first pages continue from here."""
     newest_first: bool = True
     limit: int = 50
     asset: str | None = None
-    """A code, such as USD."""
+    """An asset code, such as USD."""
     other: bytes | int | None = None
-    """The counterparty: an account (20 bytes) or a bank's number. In a search over everything, either side."""
+    """The counterparty: an account (20 bytes) or a bank's id. A ledger-wide search matches either
+    side.
+    """
     amount_min: int | None = None
-    """Minor units, of what the payment was about."""
+    """Minimum requested amount, in minor units."""
     amount_max: int | None = None
     from_ms: int | None = None
-    """Block time, this moment included."""
+    """Inclusive lower bound on the block time."""
     to_ms: int | None = None
-    """Block time, this moment left out: the next day's beginning, say."""
+    """Exclusive upper bound on the block time, such as the start of the next day."""
     status: Status | None = None
     reason: RejectReason | None = None
     issues: bool = False
-    """Only new money."""
+    """Match only issuances."""
     id: bytes | str | None = None
-    """32 bytes, or the text that the payer gave: a reference, a UETR, hex digits."""
+    """A 32-byte id, or the text that the payer supplied: a reference, a UETR or hex digits."""
     payer_bank: int | None = None
-    """Only what accounts of this bank have sent."""
+    """Match only payments sent by this bank's accounts."""
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:
-            _refuse(f"limit is {self.limit}, not 1 to {LIMIT_MAX}.")
+            _refuse(f"limit must be between 1 and {LIMIT_MAX}, not {self.limit}.")
         for name in ("amount_min", "amount_max"):
             amount = getattr(self, name)
             if amount is not None and not 0 <= amount <= AMOUNT_MINOR_MAX:
-                _refuse(f"{name} is not an amount.")
+                _refuse(f"{name} is negative or larger than the maximum amount.")
         if isinstance(self.other, bytes) and len(self.other) != 20:
-            _refuse("An account has 20 bytes.")
+            _refuse("The counterparty's account id must be 20 bytes long.")
 
     @property
     def id_bytes(self) -> PaymentId | None:
-        """The id as it stands on the ledger. `Refused(BAD_FIELD)` for text that nobody can have used."""
+        """The id in its ledger form. Raises `Refused(BAD_FIELD)` if the text is not a valid id."""
         return None if self.id is None else id_of(self.id)
 
     @property
     def is_unsettled(self) -> bool:
-        """Whether only payments are wanted that did not settle."""
+        """Whether the query matches only payments that did not settle."""
         return self.reason is not None or self.status not in (None, Status.SETTLED)
 
     def next(self, page: Page[Any]) -> "Wanted | None":
-        """What to ask for after this page: more of the same, or the rest of a search that went as far as one answer may. None:
-        that was all."""
+        """Return the query for the page after `page`, or None if there are no more results.
+
+        This also continues a search that stopped at its scan limit.
+        """
         place = page.next or page.searched_to
         if place is None:
             return None

@@ -1,7 +1,8 @@
-"""What a fraud model has noticed, what people have said of it, and how the service goes that scores.
+"""Queries for fraud alerts, their dispositions and the health of the fraud service.
 
-Who sees a notice says `seeing`. It is never a part of a payment's own value, so no stream, webhook, file or cache holds one. Not here: how a
-score comes about (`services.fraud`, which fills the tables).
+The visibility rules (`SEEN`) decide who may see an alert. An alert is never a field of a payment,
+so it cannot appear in a stream, webhook, export or cache. The fraud service computes the scores and
+fills these tables.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -39,38 +40,46 @@ from tallystick.services.personal_data.authors import reveal
 
 REASONS_MAX: Final = 5
 EARLIER_VERDICTS_MAX: Final = 100
-"""Replaced verdicts that a notice shows for each institution. The database keeps all of them."""
+"""Maximum number of superseded dispositions shown per alert and institution. All remain stored."""
 SEARCHED_MAX: Final = 10_000
-"""High notices that one answer looks at, before it says how far it came."""
+"""Maximum number of high-score alerts scanned per request before a cursor is returned."""
 SILENT_MS: Final = 6 * TOLD_S * 1000
-"""A service that has said nothing for so long is silent: a restart and clocks that differ a little take less."""
+"""Time without a health report after which the fraud service counts as unresponsive.
+
+It is long enough to cover a restart and small clock differences.
+"""
 BEHIND_MS: Final = 60_000
-"""Of block time: a service that has more to score is far behind."""
-OF_ANOTHER_BANK: Final = "something about the payee, who is at another bank"
-"""Stands for all reasons that tell of the dealings of another bank's customer."""
+"""Scoring lag, in block time, above which the fraud service counts as behind."""
+OF_ANOTHER_BANK: Final = "a factor related to the payee, who is at another bank"
+"""Replaces every reason that would reveal the activity of another bank's customer."""
 
 _REASONS: Final = msgspec.json.Decoder(tuple[Reason, ...])
 
 
 @dataclass(frozen=True, slots=True)
 class WantedNotices:
-    """Which high notices, the newest first. A field that is None leaves nothing out."""
+    """Filters and paging for high-score fraud alerts, newest first. A filter that is None matches
+    all.
+    """
 
     from_ms: int | None = None
     to_ms: int | None = None
-    """Payments of this moment and later are left out."""
+    """Exclusive upper bound on the payment's time."""
     judged: bool | None = None
-    """Whether the viewer's own house has given a verdict: a bank's word takes nothing off the supervisor's list."""
+    """Whether the viewer's own institution has recorded a disposition.
+
+    A bank's disposition does not remove an alert from the supervisor's queue.
+    """
     judged_before_ms: int | None = None
-    """For `judged`, later verdicts do not count."""
+    """The `judged` filter ignores dispositions recorded at or after this time."""
     before: Place | None = None
     limit: int = 50
 
 
 def notices(look: Look, viewer: Viewer, wanted: WantedNotices) -> Page[Notice]:
-    """Return one page of the high notices that the viewer may see."""
+    """Return one page of the high-score fraud alerts that the viewer may see."""
     if not 1 <= wanted.limit <= LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit is 1 to {LIMIT_MAX}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
     if not _has_any(look, viewer):
         return Page((), look.as_of, None)
     position, (first, last) = NOTICES.c.position, _span(look, wanted)
@@ -90,7 +99,10 @@ def notices(look: Look, viewer: Viewer, wanted: WantedNotices) -> Page[Notice]:
 def judged_between(
     look: Look, viewer: Viewer, from_ms: int, to_ms: int, limit: int
 ) -> tuple[Notice, ...]:
-    """Return the notices on which the viewer's house has given its verdict in a period, of whatever day they are; the last verdict first."""
+    """Return the alerts for which the viewer's institution recorded a disposition in a period.
+
+    The payments may be from any day. The most recent disposition comes first.
+    """
     if not _has_any(look, viewer):
         return ()
     said = VERDICTS.c
@@ -105,7 +117,9 @@ def judged_between(
 
 
 def notices_at(look: Look, viewer: Viewer, places: Iterable[Place]) -> Mapping[Place, Notice]:
-    """Return the notices, high or not, of those payments at these places that have one and whose notice the viewer may see."""
+    """Return the fraud alerts, of any score, that the viewer may see for the payments at these
+    positions.
+    """
     positions = sorted({place.position for place in places})
     if not positions or not _has_any(look, viewer):
         return {}
@@ -114,7 +128,10 @@ def notices_at(look: Look, viewer: Viewer, places: Iterable[Place]) -> Mapping[P
 
 
 def notice_of(look: Look, viewer: Viewer, of: KnownPayment) -> Notice | None:
-    """Return the notice of one payment, also by the final outcome of one that has waited. None if it has none that the viewer may see."""
+    """Return a payment's fraud alert, or None if it has none that the viewer may see.
+
+    For a held payment, `of` may also be its final outcome.
+    """
     places = [of.place]
     if of.cause != Cause.TRANSACTION:
         waits = look.tables.waits.c
@@ -134,21 +151,27 @@ def notice_of(look: Look, viewer: Viewer, of: KnownPayment) -> Notice | None:
 
 
 def notice_at(look: Look, viewer: Viewer, place: Place) -> Notice:
-    """Return the notice of the payment at a place. `Refused(NOT_FOUND)` if it has none, or none for the viewer: he cannot tell which."""
+    """Return the fraud alert for the payment at a position.
+
+    Raises `Refused(NOT_FOUND)` if there is none or the viewer may not see it. The two cases are
+    deliberately indistinguishable.
+    """
     found = notice_of(look, viewer, payment(look, viewer, place))
     if found is None:
-        raise Refused(RejectReason.NOT_FOUND, "There is no notice of this payment for you.")
+        raise Refused(RejectReason.NOT_FOUND, "No fraud alert was found for this payment.")
     return found
 
 
 def told_health(connection: Connection) -> tuple[Health, int] | None:
-    """Return how the fraud service went when it last said so, and when that was; None if none ever ran."""
+    """Return the fraud service's latest health report and its time, or None if it has never run."""
     row = connection.execute(select(HEALTH)).first() if has_tables(connection) else None
     return None if row is None else (msgspec.json.decode(row.health, type=Health), row.told_ms)
 
 
 def scoring(look: Look, viewer: Viewer, now_ms: int) -> Scoring | None:
-    """Return how the fraud service goes now. None where none ever ran, and for a customer."""
+    """Return the current status of the fraud service, or None if it never ran or the viewer is a
+    customer.
+    """
     told = told_health(look.connection) if _has_any(look, viewer) else None
     if told is None:
         return None
@@ -164,12 +187,12 @@ def scoring(look: Look, viewer: Viewer, now_ms: int) -> Scoring | None:
 
 
 def _has_any(look: Look, viewer: Viewer) -> bool:
-    """Whether there can be anything for the viewer."""
+    """Return whether the fraud tables exist and the viewer is a bank or a supervisor."""
     return house_of(viewer) is not None and has_tables(look.connection)
 
 
 def _span(look: Look, wanted: WantedNotices) -> tuple[int, int]:
-    """The first and the last position that may be wanted."""
+    """Return the first and last ledger positions that the query can match."""
     first = 0 if wanted.from_ms is None else first_of(height_at(look, wanted.from_ms - 1) + 1)
     ends = [last_of(look.as_of.height)]
     if wanted.to_ms is not None:
@@ -197,7 +220,10 @@ def _fits(viewer: Viewer, wanted: WantedNotices) -> ColumnElement[bool]:
 
 
 def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notice]:
-    """Yield the rows as notices. Who may see one follows from its payment, whatever its row says of the bank."""
+    """Yield the rows as fraud alerts that the viewer may see.
+
+    Visibility is derived from the payment, not from the row's `bank` column.
+    """
     positions = {row.position for row in rows if row.position <= last_of(look.as_of.height)}
     found = payments_at(look, viewer, positions)
     ends = {
@@ -233,7 +259,10 @@ def _may_see(viewer: Viewer, of: KnownPayment) -> bool:
 
 
 def _reasons(viewer: Viewer, of: KnownPayment, reasons: Iterable[Reason]) -> tuple[str, ...]:
-    """The reasons in words; those about a payee who is not the viewer's as one sentence, where the first of them stood."""
+    """Return the reasons for a score as text, hiding details about another bank's payee.
+
+    All such reasons collapse into one generic reason, in the position of the first.
+    """
     is_own = of.payee is not None and viewer.owns(of.payee.account, of.payee.participant)
     texts = (OF_ANOTHER_BANK if each.is_of_payee and not is_own else each.text for each in reasons)
     return tuple(dict.fromkeys(texts))[:REASONS_MAX]
@@ -242,7 +271,7 @@ def _reasons(viewer: Viewer, of: KnownPayment, reasons: Iterable[Reason]) -> tup
 def _earlier_verdicts(
     look: Look, positions: set[int]
 ) -> Mapping[tuple[int, int | None], Sequence[Verdict]]:
-    """Return the replaced verdicts by `(position, house)`, newest first."""
+    """Return the superseded dispositions by (position, institution), newest first."""
     if not positions:
         return {}
     rows = VERDICT_HISTORY.c
@@ -260,7 +289,7 @@ def _earlier_verdicts(
 
 
 def _verdicts(look: Look, positions: set[int]) -> Mapping[tuple[int, int | None], Verdict]:
-    """Return (position, house) → its verdict."""
+    """Return the current dispositions, keyed by (position, institution)."""
     if not positions:
         return {}
     asked = select(VERDICTS).where(VERDICTS.c.position.in_(sorted(positions)))

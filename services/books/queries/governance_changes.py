@@ -1,6 +1,7 @@
-"""Who changed which limit, tier, role or asset, when, and what it was before: the whole history, for whoever has to account for it.
+"""Audit log of governance changes: who changed which limit, tier, role or asset, and when.
 
-Of a tier the table `tiers` says what it was before; of everything else it follows from the earlier changes, which are few.
+Each change includes the previous value. Previous tiers are stored in the `tiers` table. All other
+previous values are derived by replaying the earlier changes, which are few.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -33,29 +34,34 @@ from tallystick.services.books.view_models import (
 from tallystick.services.books.visibility import Viewer
 
 CHANGES_MAX: Final = 100
-"""Signed changes on one page."""
+"""Maximum number of signed changes per page."""
 
 _LimitKey = tuple[int, str, int]
 
 
 @dataclass(frozen=True, slots=True)
 class WantedChanges:
-    """Which changes, the newest first. A field that is None leaves nothing out."""
+    """Filters and paging for governance changes, newest first. A filter that is None matches
+    all.
+    """
 
     kind: Decided | None = None
     asset: str | None = None
-    """Limits of this asset, and the asset itself."""
+    """Match only the creation of this asset and changes to its limits."""
     account: bytes | None = None
-    """The tiers of this account alone."""
+    """Match only tier changes of this account."""
     before: Place | None = None
     limit: int = 50
 
 
 def decisions(look: Look, viewer: Viewer, wanted: WantedChanges) -> Page[SignedChange]:
-    """Return one page of what people have changed. Limits, roles and assets are public; an account's tier is for those who may ask for
-    the account."""
+    """Return one page of governance changes.
+
+    Limits, roles and assets are public. A tier change is visible only to viewers who may read the
+    account.
+    """
     if not 1 <= wanted.limit <= CHANGES_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit is 1 to {CHANGES_MAX}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CHANGES_MAX}.")
     if wanted.account is not None:
         own_account(look, viewer, wanted.account)
     reading = _Reading(look, viewer, wanted)
@@ -71,8 +77,11 @@ def decisions(look: Look, viewer: Viewer, wanted: WantedChanges) -> Page[SignedC
 
 
 def roles_now(look: Look, viewer: Viewer | None = None) -> dict[str, tuple[Party, int]]:
-    """Return who holds each role and since which block: by the genesis document its governor, who also decides limits until somebody else
-    does."""
+    """Return the current holder of each role and the block from which they have held it.
+
+    The initial governor comes from the genesis document. The governor also sets limits until the
+    compliance role is assigned.
+    """
     del viewer
     reading = _History.of(look)
     held = {GOVERNOR: (reading.root(look.genesis.governor).account, 0)}
@@ -86,7 +95,7 @@ def roles_now(look: Look, viewer: Viewer | None = None) -> dict[str, tuple[Party
 
 
 def _rows(look: Look, wanted: WantedChanges, end: int) -> Sequence[AnyRow]:
-    """The next changes at or before a position, the newest first."""
+    """Return the next batch of change rows at or before position `end`, newest first."""
     changes, blocks, tiers = look.tables.changes, look.tables.blocks, look.tables.tiers.c
     time = blocks.c.height == height_in(changes.c.position)
     asked = select(changes.c.position, changes.c.body, blocks.c.time_ms).join_from(
@@ -105,7 +114,7 @@ def _rows(look: Look, wanted: WantedChanges, end: int) -> Sequence[AnyRow]:
 
 @dataclass(slots=True)
 class _Reading:
-    """Reads signed changes as what they changed."""
+    """Converts rows of signed governance changes into audit entries with old and new values."""
 
     look: Look
     viewer: Viewer
@@ -116,7 +125,7 @@ class _Reading:
         self.history = _History.of(self.look)
 
     def of(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
-        """Yield those of which anything is wanted, without what the viewer may not know."""
+        """Yield the changes that match the query, omitting details that the viewer may not see."""
         changes = [change_in(row.body) for row in rows]
         people = self._people(changes)
         holders = (tier.holder for change in changes for tier in change.tiers)
@@ -138,7 +147,7 @@ class _Reading:
                 )
 
     def _people(self, changes: Iterable[Change]) -> Mapping[bytes, Party]:
-        """Everybody whom these changes name, and who had a role before."""
+        """Look up every account that these changes mention, and all previous role holders."""
         named = set(self.history.roles.values())
         for change in changes:
             named.add(change.account)
@@ -205,7 +214,7 @@ class _Reading:
 def _tiers_before(
     look: Look, positions: Sequence[int], holders: Iterable[bytes]
 ) -> dict[tuple[int, bytes], int]:
-    """(position, account) → the tier that the account had until then."""
+    """Return each account's tier before each change, keyed by (position, account)."""
     tiers, accounts = look.tables.tiers, look.tables.accounts
     rows = look.connection.execute(
         select(tiers.c.position, accounts.c.account, tiers.c.before)
@@ -217,7 +226,7 @@ def _tiers_before(
 
 @dataclass(slots=True)
 class _History:
-    """What each limit and role was before each change of it."""
+    """The previous value of each limit and role at every change to it."""
 
     look: Look
     chain: int
@@ -246,7 +255,7 @@ class _History:
         return Asset(code, exponents.get(code, decimals_of(code)))
 
     def root(self, bank: int) -> Party:
-        """A bank's own account."""
+        """Return a bank's root account."""
         account = account_id(self.chain, ParticipantId(bank), 0)
         return Party(account, bank, bank_name(self.look, bank))
 

@@ -1,4 +1,8 @@
-"""Says of payments that began to wait what became of them since: the outcome that says so stays on the ledger, and is old news once they end."""
+"""Looks up the final outcome of held payments.
+
+The ledger keeps the interim "held" outcome permanently, so that row alone does not show whether the
+hold has ended.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -12,7 +16,7 @@ from tallystick.services.books.view_models import Waited
 
 
 def waited_in(look: Look, rows: Sequence[Any]) -> Mapping[int, Waited]:
-    """Return, by the position of each row that says that a payment waits, under which digest it does, and where it has ended."""
+    """Return the digest and end position of each held payment in `rows`, keyed by its position."""
     held = [row for row in rows if row.status in INTERIM]
     if not held:
         return {}

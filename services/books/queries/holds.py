@@ -1,6 +1,7 @@
-"""Payments that wait for a person: what an officer has to decide, what has been decided, and what this payer usually does.
+"""Queries for held payments: the review queue, past decisions and the payer's typical activity.
 
-Who sees a case says `seeing`, as for every payment. Not here: who may decide (the ledger says), what is decided (`wallet._api.holds`).
+A held payment has the same visibility rules as any other payment. The ledger enforces who may
+review it, and the wallet builds the decision.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,10 +23,10 @@ from tallystick.services.books.view_models import Case, CasePage, KnownPayment, 
 from tallystick.services.books.visibility import SEEN, Shown, Viewer
 
 CASES_MAX: Final = 200
-"""Cases on one page."""
+"""Maximum number of held payments per page."""
 USUAL_DAYS: Final = 30
 USUAL_PAYMENTS: Final = 200
-"""The newest payments that are looked at to say what is usual."""
+"""Maximum number of recent payments used to summarize a payer's typical activity."""
 
 _DAY_MS: Final = 86_400_000
 
@@ -55,18 +56,21 @@ def decided(
 
 
 def lapsing(look: Look, before_ms: int) -> int:
-    """Return how many payments that wait end by themselves before this time, of all banks."""
+    """Return the number of held payments, across all banks, that will expire before `before_ms`."""
     waits = look.tables.waits.c
     still = waits.ended.is_(None), waits.until_ms < before_ms
     return look.connection.scalar(select(func.count()).where(*still)) or 0
 
 
 def case_of(look: Look, viewer: Viewer, digest: bytes) -> Case:
-    """Return one case. `Refused(NOT_FOUND)` if no payment with this digest waits or did, as far as the viewer may know."""
+    """Return the review case for the held payment with this digest.
+
+    Raises `Refused(NOT_FOUND)` if no such payment is or was held, or the viewer may not see it.
+    """
     named = look.tables.waits.c.digest == digest
     for case in _page(look, viewer, named, 1, None, usual=True).cases:
         return case
-    raise Refused(RejectReason.NOT_FOUND, "No payment with this digest waits, or waited.")
+    raise Refused(RejectReason.NOT_FOUND, "No held payment with this digest was found.")
 
 
 def _page(
@@ -127,7 +131,7 @@ def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tupl
 
 
 def _own(look: Look, viewer: Viewer) -> ColumnElement[bool]:
-    """The condition that the payer is the viewer's, or that he sees everybody."""
+    """Return a SQL condition that matches the held payments whose payer the viewer may read."""
     payer = look.tables.waits.c.payer
     if viewer.everything:
         return payer == payer
@@ -137,7 +141,7 @@ def _own(look: Look, viewer: Viewer) -> ColumnElement[bool]:
 
 
 def payments_at(look: Look, viewer: Viewer, positions: set[int]) -> Mapping[int, KnownPayment]:
-    """Return the payments at these positions that the viewer may know of."""
+    """Return the payments at these positions that the viewer may see."""
     if not positions:
         return {}
     statement = payment_range(look, (), ()).found
@@ -147,7 +151,7 @@ def payments_at(look: Look, viewer: Viewer, positions: set[int]) -> Mapping[int,
 
 
 def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, ...]]:
-    """Return who decided about each of these payments."""
+    """Return the reviewers' decisions on each of these held payments, keyed by digest."""
     places = {at for row in rows for at in (row.first_decision, row.decision) if at is not None}
     if not places:
         return {}
@@ -178,7 +182,7 @@ def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, .
 
 
 def _usual(look: Look, row: Any) -> Usual:
-    """What the payer sent of this asset before, with the payments that settled alone."""
+    """Summarize the payer's settled payments in this asset before the held payment."""
     entries, payments = look.tables.entries.c, look.tables.payments.c
     blocks = look.tables.blocks.c
     began_ms = look.connection.scalar(

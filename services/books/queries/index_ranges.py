@@ -1,7 +1,8 @@
-"""The index ranges that a question is answered from.
+"""Builds the index ranges that payment and history queries scan.
 
-An account's entries stand by (account, asset, position): one range for each asset that it ever had anything to do with. All payments
-stand by position. What did not settle has small indexes of its own: by reason, by payer, by payee.
+Entries are ordered by (account, asset, position), so an account has one range for each asset that
+it has used. Payments are ordered by position. Unsettled payments have small partial indexes by
+reason, payer and payee.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -32,16 +33,17 @@ from tallystick.services.books.read_snapshot import Look
 
 Conditions = Sequence[ColumnElement[bool]]
 ISSUE: Final = NUMBER_OF[Issue]
-"""Its kind's number: it has no payer's side, since nobody's balance falls."""
+"""Transaction kind of an issuance. It has no payer entry because no balance is debited."""
 PAYER: Final = 0
 PAYEE: Final = 1
-"""Sides of a payment, as in `entries.side`."""
+"""The two sides of a payment, as stored in `entries.side`."""
 
 
 def assets_held(look: Look, account: int) -> list[int]:
-    """Numbers of the assets in which an account has entries, `NO_ASSET` among them if it named one that does not exist.
+    """Return the numbers of the assets in which an account has entries.
 
-    One seek for each, however many entries there are.
+    Includes `NO_ASSET` if the account has used an invalid asset code. Costs one index seek per
+    asset, regardless of the number of entries.
     """
     entries = look.tables.entries.c
     return _different(look, entries.asset, entries.account == account)
@@ -50,7 +52,7 @@ def assets_held(look: Look, account: int) -> list[int]:
 def entry_ranges(
     look: Look, account: int, asset: str | None, conditions: Conditions
 ) -> Iterator[Range]:
-    """What one account's balances changed by, asset by asset, or of one asset."""
+    """Yield one index range of the account's entries per asset, or only the range for `asset`."""
     entries, payments = look.tables.entries, look.tables.payments.c
     chosen, more = None, list(conditions)
     if asset is not None:
@@ -71,7 +73,10 @@ def entry_ranges(
 
 
 def payment_range(look: Look, within: Conditions, conditions: Conditions) -> Range:
-    """Payments, whatever they changed. `within`: what an index knows of them; `conditions`: what each row must say."""
+    """Return an index range over payments, whether or not they changed a balance.
+
+    `within` holds the conditions that an index covers, and `conditions` those checked on each row.
+    """
     payments = look.tables.payments
     return Range(
         found=_payment_rows(look, payments, payments.c.payer.label("side")).where(
@@ -85,10 +90,10 @@ def payment_range(look: Look, within: Conditions, conditions: Conditions) -> Ran
 
 
 def side_range(look: Look, side: int, within: Conditions, conditions: Conditions) -> Range:
-    """The entries of all payers, or of all payees, in ledger order over all accounts.
+    """Return an index range over the payer or payee entries of all accounts, in ledger order.
 
-    They are read from the payments. Only the balance comes from `entries`, by one seek for each row that is shown; for a join, PostgreSQL
-    would read all entries first.
+    The rows come from the payments table. Only the balance comes from `entries`, with one seek per
+    returned row, because a join would make PostgreSQL read all entries first.
     """
     payments = look.tables.payments.c
     issue, is_settled, pays = payments.kind == ISSUE, settled(look), side == PAYER
@@ -122,7 +127,10 @@ def side_range(look: Look, side: int, within: Conditions, conditions: Conditions
 
 
 def _left_payer(look: Look) -> ColumnElement[int]:
-    """What an outcome moved in the payer's account, as `entries` has it: money that waits has left it, and comes back unless the payee gets it."""
+    """Return a SQL expression for the change in the payer's balance, as recorded in `entries`.
+
+    A held payment is debited immediately, and credited back if it does not settle.
+    """
     payments, is_settled = look.tables.payments.c, settled(look)
     waited = payments.cause != int(Cause.TRANSACTION)
     leaves = or_(is_settled, payments.status.in_(sorted(WAITS)))
@@ -135,23 +143,28 @@ def _left_payer(look: Look) -> ColumnElement[int]:
 
 
 def unsettled(look: Look) -> ColumnElement[bool]:
-    """Return the condition of the indexes of unsettled payments, spelled as there: otherwise the database would not use them."""
+    """Return the predicate of the partial indexes on unsettled payments.
+
+    It must match the index definition exactly, or the database will not use the indexes.
+    """
     return look.tables.payments.c.reason != literal_column("0")
 
 
 def issued(look: Look) -> ColumnElement[bool]:
-    """Return the condition of the index of issues, spelled as there."""
+    """Return the predicate of the partial index on issuances, exactly as the index defines it."""
     return look.tables.payments.c.kind == literal_column(str(ISSUE))
 
 
 def reasons_given(look: Look) -> list[int]:
-    """Numbers of the reasons for which anything ever did not settle."""
+    """Return the distinct reason codes of all unsettled payments."""
     return _different(look, look.tables.payments.c.reason, unsettled(look))
 
 
 def of_bank(look: Look, number: ColumnElement[int], bank: int) -> ColumnElement[bool]:
-    """Whether the account of this number is the bank's: one seek for each row. Of an EXISTS, PostgreSQL would first read all accounts of
-    the bank."""
+    """Return a SQL condition that the account with this internal number belongs to `bank`.
+
+    It costs one seek per row. With EXISTS, PostgreSQL would first read all of the bank's accounts.
+    """
     accounts = look.tables.accounts.alias()
     participant = select(accounts.c.participant).where(accounts.c.number == number)
     return participant.scalar_subquery() == bank
@@ -162,7 +175,10 @@ def settled(look: Look) -> ColumnElement[bool]:
 
 
 def _different(look: Look, column: ColumnElement[int], where: ColumnElement[bool]) -> list[int]:
-    """The different values of an index's next column: a seek for each, where DISTINCT would read the whole range."""
+    """Return the distinct values of an indexed column, using one seek per value.
+
+    DISTINCT would read the whole range.
+    """
     found = select(func.min(column).label("value")).where(where).cte("found", recursive=True)
     after = select(func.min(column)).where(where, column > found.c.value).scalar_subquery()
     found = found.union_all(select(after).where(found.c.value.is_not(None)))

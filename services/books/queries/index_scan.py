@@ -1,8 +1,9 @@
-"""The bounded search: rows in ledger order from a few index ranges, merged, never more of them looked at than one answer may cost.
+"""Bounded index scan: merges several index ranges in ledger order, with a limit on rows examined.
 
-A filter that fits one row in a million would read the million. So a search goes on in growing steps and ends after `LOOKED_MAX`
-rows, with the place that it came to. Two kinds of range: an account's entries in one asset, and all payments. Conditions on places
-compare one number, so both databases walk the primary key.
+A filter that matches one row in a million would otherwise read a million rows. The scan proceeds in
+growing steps, stops after `LOOKED_MAX` rows, and returns the position it reached. A range covers
+either an account's entries in one asset or all payments. Positions are single integers, so both
+SQLite and PostgreSQL can walk the primary key.
 """
 
 from collections.abc import Sequence
@@ -19,42 +20,42 @@ from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.visibility import Viewer
 
 STEPS: Final = (512, 2_048, 4_096)
-"""Rows that each step of a search looks at. After a step it ends if it has found enough."""
+"""Number of rows examined in each step. The scan stops after any step that fills the page."""
 LOOKED_MAX: Final = sum(STEPS)
 SCATTERED: Final = 4
-"""A row that lies far from the others in its table costs as much as this many neighbouring rows."""
+"""Cost of reading one scattered row, relative to reading one of many adjacent rows."""
 SIDES_MAX: Final = 8
-"""Rows that one account may have at one place: a page never ends between them."""
+"""Maximum number of rows that an account can have at one position. Pages never split them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Positions from `low` to `high`, both included."""
+    """An inclusive range of ledger positions, from `low` to `high`."""
 
     low: int
     high: int
     only: tuple[int, ...] | None = None
-    """Only these positions, if an index has named them already."""
+    """Restricts the span to these positions, if an index lookup has already found them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Rows that stand side by side in an index, in ledger order."""
+    """A contiguous range of rows in an index, in ledger order."""
 
     found: Select[Any]
-    """The rows that are wanted; has the columns `position` and `side`."""
+    """Selects the matching rows. Must include the columns `position` and `side`."""
     looked: Select[Any]
-    """`position` of every row of the range, wanted or not."""
+    """Selects the `position` of every row in the range, whether or not it matches."""
     position: ColumnElement[int]
     filtered: bool
-    """Whether some of its rows may not be wanted."""
+    """Whether some rows in the range may not match."""
     scattered: bool = False
-    """Whether its rows lie far from each other in their table, see `SCATTERED`."""
+    """Whether the rows are spread out in their table. See `SCATTERED`."""
 
 
 @dataclass(frozen=True, slots=True)
 class FoundRows:
-    """The rows of one page, in the order that was asked for."""
+    """The rows of one result page, in the requested order."""
 
     rows: Sequence[Row[Any]]
     next: Place | None
@@ -62,7 +63,7 @@ class FoundRows:
 
 
 def span_of(look: Look, viewer: Viewer, wanted: Wanted) -> Span:
-    """Between which positions the answer lies, by the places and times that are wanted."""
+    """Return the range of ledger positions allowed by the query's cursors and time filters."""
     low, high = 0, last_of(look.as_of.height)
     if wanted.after is not None:
         low = max(low, wanted.after.position + 1)
@@ -79,7 +80,10 @@ def span_of(look: Look, viewer: Viewer, wanted: Wanted) -> Span:
 
 
 def search(look: Look, ranges: Sequence[Range], span: Span, wanted: Wanted) -> FoundRows:
-    """One page of what these ranges hold. Where rows may not be wanted, `LOOKED_MAX` of them are looked at."""
+    """Return one page of matching rows from these index ranges.
+
+    If any range is filtered, the scan examines about `LOOKED_MAX` rows at most.
+    """
     newest_first, enough = wanted.newest_first, wanted.limit + SIDES_MAX
     if span.only is not None or not any(range_.filtered for range_ in ranges):
         return cut(_merged(look, ranges, span, newest_first, enough), wanted.limit, None)
@@ -101,7 +105,9 @@ def search(look: Look, ranges: Sequence[Range], span: Span, wanted: Wanted) -> F
 def _reached(
     look: Look, ranges: Sequence[Range], span: Span, newest_first: bool, step: int
 ) -> int | None:
-    """Return up to which position this step searches, so that it looks at about `step` rows in all; None: to the end of the span."""
+    """Return the position at which a scan of about `step` rows ends, or None if it covers the whole
+    span.
+    """
     each = max(1, step // sum(SCATTERED if range_.scattered else 1 for range_ in ranges))
     positions: list[int] = [
         row.position
@@ -116,7 +122,9 @@ def _reached(
 def _merged(
     look: Look, ranges: Sequence[Range], span: Span, newest_first: bool, limit: int
 ) -> list[Row[Any]]:
-    """The first `limit` wanted rows of all ranges in ledger order, each place once for each side."""
+    """Return the first `limit` matching rows of all ranges in ledger order, one per position and
+    side.
+    """
     rows = [
         row
         for range_ in ranges
@@ -147,7 +155,10 @@ def _within(
 
 
 def cut(rows: Sequence[Row[Any]], limit: int, reached: int | None) -> FoundRows:
-    """Return these rows cut to the limit, but never between two of one place. `reached`: the position to which a search came."""
+    """Truncate `rows` to `limit`, without splitting rows that share a position.
+
+    `reached` is the position at which the scan stopped, if it stopped early.
+    """
     end = min(limit, len(rows))
     while 0 < end < len(rows) and rows[end].position == rows[end - 1].position:
         end += 1

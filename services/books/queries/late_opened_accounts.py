@@ -1,5 +1,7 @@
-"""Accounts that were opened after somebody had named them. What such an account did before, which was refused, is its bank's to see from
-then on, so what the bank has found earlier may lack it.
+"""Detects accounts that were opened after an earlier transaction had already mentioned them.
+
+Once such an account is opened, its bank may see those earlier rejected transactions, so the bank's
+cached search results may be incomplete.
 """
 
 from functools import lru_cache
@@ -14,12 +16,18 @@ from tallystick.services.books.cursor import last_of, place_at
 from tallystick.services.books.read_snapshot import Look
 
 BLOCKS_MAX: Final = 100
-"""Blocks that are looked through for openings. After more, one counts as found: that costs some answers, not their truth."""
+"""Maximum number of blocks scanned for late openings.
+
+Beyond that, a late opening is assumed. This causes cache misses but never wrong results.
+"""
 
 
 def last_late_opening(look: Look) -> int:
-    """Return the newest height at which such an account may have been opened. Each block is looked through once."""
-    memory = present(look.memory, "books that keep no answers")
+    """Return the latest height at which a previously mentioned account may have been opened.
+
+    Each block is scanned only once.
+    """
+    memory = present(look.memory, "late openings are tracked only when the query cache is enabled")
     height, generation = look.as_of.height, look.tables.generation
     seen_generation, seen, late = memory.openings
     if (seen_generation, height - seen > BLOCKS_MAX) != (generation, False):
@@ -34,9 +42,11 @@ def last_late_opening(look: Look) -> int:
 
 @lru_cache(maxsize=4)
 def _late(payments: Table) -> Select[Any]:
-    """Select the newest opening within some blocks of an account that has a refused payment before it."""
+    """Build the query for the last account opening in a range that follows a rejected payment
+    involving it.
+    """
     opening, earlier = payments.c, payments.alias("earlier").c
-    # Both sides have an index of refused payments, whose condition must be spelled as it is there.
+    # Payer and payee each have a partial index of rejected payments. Match its predicate exactly.
     refused = and_(earlier.reason != literal_column("0"), earlier.position < opening.position)
     named = [
         exists().where(side == opening.payee, refused) for side in (earlier.payer, earlier.payee)

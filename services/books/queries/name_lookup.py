@@ -1,4 +1,4 @@
-"""The names behind the numbers in the tables: accounts with their banks, assets with their decimal places."""
+"""Maps the internal numbers used in the tables to accounts and assets, and back."""
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
@@ -15,7 +15,7 @@ from tallystick.services.books.view_models import AsOf, Asset, Party
 from tallystick.services.books.visibility import Viewer
 
 NOBODY: Final = -1
-"""The number of an account that the tables do not know."""
+"""Internal number for an account that is not in the tables."""
 
 
 class UnknownAccount(Refused):
@@ -32,14 +32,16 @@ def _bank_names(participants: tuple[ParticipantEntry, ...]) -> Mapping[int, str]
 
 
 def bank_name(look: Look, participant: int | None) -> str:
-    """As in the genesis document; empty for an account that no bank has."""
+    """Return the bank's name from the genesis document, or an empty string if `participant` is
+    None.
+    """
     if participant is None:
         return ""
     return _bank_names(look.genesis.participants).get(participant, f"participant {participant}")
 
 
 def parties(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Party]:
-    """Return account and bank for each of these account numbers; None is passed over."""
+    """Return the account and bank for each internal account number, skipping None."""
     accounts = look.tables.accounts.c
     wanted = {number for number in numbers if number is not None}
     if not wanted:
@@ -56,7 +58,7 @@ def parties(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Party]:
 
 
 def people_of(look: Look, named: Iterable[bytes]) -> Mapping[bytes, Party]:
-    """Return account and bank for each of these accounts that the tables know."""
+    """Return the account and bank for each account id that is in the tables."""
     accounts = look.tables.accounts.c
     rows = look.connection.execute(
         select(accounts.account, accounts.participant).where(accounts.account.in_(set(named)))
@@ -65,7 +67,7 @@ def people_of(look: Look, named: Iterable[bytes]) -> Mapping[bytes, Party]:
 
 
 def assets(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
-    """Return the asset for each of these asset numbers; None is passed over."""
+    """Return the asset for each internal asset number, skipping None."""
     table = look.tables.assets.c
     wanted = {number for number in numbers if number is not None}
     if not wanted:
@@ -77,7 +79,7 @@ def assets(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
 
 
 def account_number(look: Look, account: bytes) -> int:
-    """The number of an account; `NOBODY` if nobody ever named it."""
+    """Return an account's internal number, or `NOBODY` if no transaction has mentioned it."""
     accounts = look.tables.accounts.c
     found = look.connection.execute(
         select(accounts.number).where(accounts.account == account)
@@ -86,7 +88,7 @@ def account_number(look: Look, account: bytes) -> int:
 
 
 def participant_of(look: Look, account: bytes) -> int | None:
-    """The bank of an account; None if there is no such account."""
+    """Return the id of the account's bank, or None if the account does not exist."""
     accounts = look.tables.accounts.c
     return look.connection.execute(
         select(accounts.participant).where(accounts.account == account)
@@ -94,9 +96,10 @@ def participant_of(look: Look, account: bytes) -> int | None:
 
 
 def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
-    """The number of an account whose history he may ask for.
+    """Check that the viewer may read an account, and return its internal number.
 
-    `Refused(FOREIGN_ACCOUNT)` before a word about whether there is such an account, then `Refused(NOT_FOUND)`.
+    Raises `Refused(FOREIGN_ACCOUNT)` if not, without revealing whether the account exists.
+    Otherwise raises `Refused(NOT_FOUND)` if it does not exist.
     """
     found = look.connection.execute(_named(look.tables.accounts), {"named": account}).one_or_none()
     participant = None if found is None else found.participant
@@ -105,7 +108,7 @@ def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
             raise UnknownAccount(RejectReason.FOREIGN_ACCOUNT, "", look.as_of)
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
     if found is None or participant is None:
-        missing = "There is no such account on the certified ledger."
+        missing = "The account was not found on the certified ledger."
         raise UnknownAccount(RejectReason.NOT_FOUND, missing, look.as_of)
     number: int = found.number
     return number
@@ -113,13 +116,19 @@ def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
 
 @lru_cache(maxsize=4)
 def _named(accounts: Table) -> Select[tuple[int, int | None]]:
-    """Select number and bank of an account. Nearly every question begins with it, so it is made once."""
+    """Build the query for an account's number and bank. It is cached because most requests run
+    it.
+    """
     named = accounts.c.account == bindparam("named")
     return select(accounts.c.number, accounts.c.participant).where(named)
 
 
 def asset_number(look: Look, code: str) -> int:
-    """The number of an asset, or of a code that somebody once took for one. Else `Refused(BAD_REQUEST)` names those that exist."""
+    """Return the internal number of an asset code.
+
+    Invalid codes that a transaction has used also have numbers. For any other code, raises
+    `Refused(BAD_REQUEST)` with a list of the valid assets.
+    """
     table = look.tables.assets.c
     found: int | None = look.connection.execute(
         select(table.number).where(table.code == code)
@@ -127,20 +136,25 @@ def asset_number(look: Look, code: str) -> int:
     if found is None:
         known = ", ".join(sorted(asset.code for asset in look.genesis.assets)) or "none"
         raise Refused(
-            RejectReason.BAD_REQUEST, f"There is no asset {code!r} on this network; it has {known}."
+            RejectReason.BAD_REQUEST, f"Unknown asset {code!r}. Assets on this network: {known}."
         )
     return found
 
 
 def exists(look: Look, asset: int) -> bool:
-    """Whether the asset of this number is one of the network, and not somebody's mistake."""
+    """Return whether this number belongs to a real asset, not to an invalid code from a
+    transaction.
+    """
     table = look.tables.assets.c
     exponent = select(table.exponent).where(table.number == asset)
     return look.connection.execute(exponent).scalar() is not None
 
 
 def tier_at(look: Look) -> ColumnElement[int]:
-    """The tier that an account of the table `accounts` had after the block that is looked at: what it was before the first change since."""
+    """Return a SQL expression for an account's tier at the snapshot's height.
+
+    This is the value before the first later tier change, or the current tier if there is none.
+    """
     accounts, tiers = look.tables.accounts.c, look.tables.tiers.c
     before = (
         select(tiers.before)

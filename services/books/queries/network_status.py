@@ -1,4 +1,4 @@
-"""The state of the network for supervisors: the members with their last votes, and the alarms of the books."""
+"""Network status for supervisors: the validators with their latest votes, and open alerts."""
 
 import zlib
 from collections.abc import Sequence
@@ -18,14 +18,18 @@ from tallystick.services.books.visibility import Viewer
 
 ALARMS_MAX: Final = 100
 CERTIFICATES_MAX: Final = 16
-"""The newest ones that are read to find a member's last vote."""
+"""Number of recent quorum certificates searched for a validator's latest vote."""
 
 BEHIND_MS: Final = 5_000
-"""A node is behind if another has a block that is so much newer than its last one."""
+"""A node counts as behind if its latest block is this much older than another node's."""
 
 
 def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
-    """Who votes in this epoch, how each one's node is, and the newest block that each has signed; for banks and supervisors."""
+    """Return the current validators, each with its node's status and the latest block that it
+    signed.
+
+    Only banks and supervisors may see this.
+    """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
     entries, votes = _voting(look), dict[int, AsOf]()
@@ -49,7 +53,7 @@ def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
 def _member(
     look: Look, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
 ) -> VotingMember:
-    """One member, as its votes and its node say."""
+    """Build a validator's status from its latest vote and its node's last report."""
     own = next((each for each in states if each.node == entry.id), None)
     heights = [each.height for each in states if each.height is not None]
     height = None if own is None else own.height
@@ -80,7 +84,7 @@ def _how(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
 
 
 def _voting(look: Look) -> tuple[MemberEntry, ...]:
-    """The members of the epoch that is looked at."""
+    """Return the validator set at the snapshot's height."""
     for data in look.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
         step = EPOCH_STEP.decode_own(data)
         if step.header.height <= look.as_of.height:
@@ -89,8 +93,10 @@ def _voting(look: Look) -> tuple[MemberEntry, ...]:
 
 
 def alarms(look: Look, viewer: Viewer) -> tuple[OpenAlarm, ...]:
-    """Alarms that have not ended, or had not at the time that is looked at, the oldest first. They may name any account, so only who reads
-    everything gets them."""
+    """Return the alerts that were open at the snapshot's time, oldest first.
+
+    An alert may mention any account, so only viewers who may read everything receive them.
+    """
     if not viewer.everything:
         return ()
     table = ALARMS.c

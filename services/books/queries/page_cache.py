@@ -1,8 +1,8 @@
-"""Pages that were answered before, brought up to date instead of searched again.
+"""Caches result pages and updates them incrementally instead of repeating the search.
 
-What a block did never changes, so an old page is wrong only in what came after it. It is kept with its height, and answers again together
-with what newer blocks added in front of it (or behind it, where the oldest come first). What may still change is not kept but read each
-time: references, and who may see what. Not here: where answers are kept (`caching`).
+Blocks are immutable, so a cached page can only be missing newer rows. Each page is stored with its
+height and merged with the rows of later blocks. Payment references and visibility can change, so
+they are evaluated on every request. The `cache` package provides the storage.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,15 +34,18 @@ R = TypeVar("R")
 T = TypeVar("T", Line, KnownPayment)
 
 QUIET_ACCOUNTS_MAX: Final = 4
-"""Accounts of one question for which it is worth asking whether anything happened in them."""
+"""Maximum number of accounts in a query for which it is worth checking each for new activity."""
 MOVED_AFTER: Final = 10
-"""Blocks without any news after which an old answer counts as one of today, so that they are not looked through again."""
+"""Number of blocks without new rows after which a cached page's height is advanced.
+
+This avoids scanning those blocks again.
+"""
 RENEWED_AFTER: Final = 200
-"""Blocks after which a search is made anew: by then what came since costs as much."""
+"""Age in blocks after which a cached search is rerun, because updating it would cost as much."""
 
 
 class _Row(msgspec.Struct, array_like=True, gc=False):
-    """The columns of `index_ranges`, in their order."""
+    """A cached row, with the same columns and order as the index range queries."""
 
     position: int
     kind: int
@@ -72,14 +75,17 @@ class EntryRow(_Row, array_like=True, gc=False):
 
 
 class Since(msgspec.Struct, array_like=True):
-    """Up to where the books had come when an answer was kept."""
+    """The latest indexed block at the time a result was cached."""
 
     height: int
     time_ms: int
 
 
 class Kept(msgspec.Struct, Generic[R], array_like=True):
-    """A page as it is kept: rows, and the names behind their numbers, which may be others in another database."""
+    """A cached page: its rows, and the accounts and assets that they refer to.
+
+    The accounts and assets are included because internal numbers differ between databases.
+    """
 
     since: Since
     rows: list[R]
@@ -91,7 +97,7 @@ class Kept(msgspec.Struct, Generic[R], array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Listing(Generic[T]):
-    """One way to show rows."""
+    """Describes how to decode and present one kind of cached row: history lines or payments."""
 
     name: str
     decoder: msgspec.msgpack.Decoder[Kept[Any]]
@@ -114,9 +120,10 @@ def page_of(
     find: Callable[[Wanted], FoundRows],
     holds: Callable[[Since], bool | None],
 ) -> Page[T]:
-    """Return the page that `find(wanted)` finds, from memory as far as it is there.
+    """Return the page that `find(wanted)` would produce, using the cache where possible.
 
-    `holds` says of an old answer whether it still holds as it is; None: something may have come since; False: it may not be used.
+    `holds` checks a cached result. It returns True if the result is still complete, None if newer
+    rows may exist, and False if the result must not be used.
     """
 
     def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], Names]) -> Page[T]:
@@ -126,7 +133,8 @@ def page_of(
     memory = look.memory
     names_a_bank = isinstance(wanted.other, int) or wanted.payer_bank is not None
     if memory is None or wanted.id is not None or names_a_bank:
-        # References change, and an account may get its bank after it was first named.
+        # Not cacheable: references change, and an account may be opened after it is first
+        # mentioned.
         found = find(wanted)
         return shown(found, (found.rows, names_of(look, found.rows, listing.parties)))
     question = _question(look, viewer, listing.name, accounts, wanted)
@@ -135,7 +143,8 @@ def page_of(
         now = Since(look.as_of.height, look.as_of.time_ms)
         quick = not accounts and found.searched_to is None and found.next is not None
         if quick and not _is_over(now, found.next, wanted):
-            pass  # a search whose page is full at once costs no more than to look for news
+            # a search that fills its page immediately costs no more than checking for new rows
+            pass
         elif _lasts(look, found.rows, names):
             memory.keep(question, _encoded(look, found, names))
         return shown(found, (found.rows, names))
@@ -148,7 +157,7 @@ def page_of(
         old, old_names = FoundRows(kept.rows, *ends), Names(kept.people, kept.codes)
         height = look.as_of.height
         over = kept.since.height == height or _is_over(kept.since, old.next, wanted)
-        # What a search finds may change without a new payment, an account's own history may not.
+        # Search results can change without a new payment, but an account's history cannot.
         held = True if over and (accounts or kept.since.height == height) else holds(kept.since)
         if held is False:
             return None
@@ -164,7 +173,7 @@ def page_of(
             kept.since = Since(height, look.as_of.time_ms)
             memory.keep(question, msgspec.msgpack.encode(kept))
         if wanted.newest_first and new.next is not None:
-            return kept_now(new, names)  # what is new fills a page by itself
+            return kept_now(new, names)  # the new rows alone fill a page
         parts = [(new, names), (old, old_names)]
         return shown(*_joined(parts if wanted.newest_first else parts[::-1], wanted.limit))
 
@@ -178,7 +187,10 @@ def page_of(
 def _question(
     look: Look, viewer: Viewer, name: str, accounts: Sequence[bytes], wanted: Wanted
 ) -> bytes:
-    """Everything that an answer depends on, but for the height. An end that no block has reached yet is none."""
+    """Return the cache key: everything that the result depends on, except the height.
+
+    An upper bound beyond the latest block is treated as no bound.
+    """
     before, to_ms = wanted.before, wanted.to_ms
     if before is not None and before.height > look.as_of.height:
         before = None
@@ -196,7 +208,9 @@ def _question(
 
 
 def _is_over(since: Since, next_: Place | None, wanted: Wanted) -> bool:
-    """Whether no later block can add anything to a page of this height, which goes on at `next_`."""
+    """Return whether a page cached at `since`, with cursor `next_`, can gain no rows from later
+    blocks.
+    """
     if not wanted.newest_first and next_ is not None:
         return True
     if wanted.before is not None and wanted.before.height <= since.height:
@@ -207,7 +221,9 @@ def _is_over(since: Since, next_: Place | None, wanted: Wanted) -> bool:
 def _joined(
     parts: Sequence[tuple[FoundRows, Names]], limit: int
 ) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], Names], ...]]:
-    """Return one page of two that follow each other, and the rows of each that are left in it, with their names."""
+    """Merge two consecutive pages into one. Also return the rows kept from each, with their
+    names.
+    """
     (first, first_names), (then, then_names) = parts
     page = cut([*first.rows, *then.rows], limit, None)
     if page.next is None:
@@ -217,7 +233,11 @@ def _joined(
 
 
 def _lasts(look: Look, rows: Sequence[AnyRow], names: Names) -> bool:
-    """Whether all accounts and assets of these rows exist: one that does not may get its bank, or its decimal places, later."""
+    """Return whether the rows can be cached, which requires that all their accounts and assets
+    exist.
+
+    A missing account or asset may be created later, which would change its bank or decimal places.
+    """
     if any(party.participant is None for party in names.people.values()):
         return False
     if all(row.status == Status.SETTLED for row in rows):
@@ -241,7 +261,7 @@ def _encoded(look: Look, found: FoundRows, names: Names) -> bytes:
 
 
 def _decoded(listing: Listing[T], answer: bytes) -> Kept[AnyRow] | None:
-    """The page that was kept; None for bytes that are none."""
+    """Decode a cached page, or return None if the bytes are invalid."""
     try:
         return listing.decoder.decode(answer)
     except msgspec.MsgspecError:
@@ -249,7 +269,9 @@ def _decoded(listing: Listing[T], answer: bytes) -> Kept[AnyRow] | None:
 
 
 def is_quiet(look: Look, accounts: Sequence[int], height: int) -> bool:
-    """Whether nothing happened in these accounts after a block, as far as that is quickly said."""
+    """Return True if a quick check shows that these accounts have no entries after block
+    `height`.
+    """
     if len(accounts) > QUIET_ACCOUNTS_MAX:
         return False
     newest = _newest_entry(look.tables.entries)
@@ -261,25 +283,28 @@ def is_quiet(look: Look, accounts: Sequence[int], height: int) -> bool:
 
 @lru_cache(maxsize=4)
 def _newest_entry(entries: Table) -> Select[Any]:
-    """Select the position of an account's newest entry: one seek for each of its assets."""
+    """Build the query for the position of an account's newest entry, with one seek per asset."""
     asset, own = entries.c.asset, entries.c.account == bindparam("account")
     held = select(func.min(asset).label("asset")).where(own).cte("held", recursive=True)
     after = select(func.min(asset)).where(own, asset > held.c.asset).scalar_subquery()
     held = held.union_all(select(after).where(held.c.asset.is_not(None)))
     newest = select(func.max(entries.c.position)).where(own, asset == held.c.asset)
-    # Not correlated, it would join `held`, and read all entries of the account.
+    # Without `correlate`, this would join `held` and read all of the account's entries.
     of_each = select(newest.correlate(held).scalar_subquery().label("newest")).select_from(held)
     return select(func.max(of_each.subquery().c.newest))
 
 
 def was_paid_in_vain(look: Look, account: int, height: int) -> bool:
-    """Whether a payment to this account was refused after a block: only its payer has an entry for that."""
+    """Return whether a payment to this account was rejected after block `height`.
+
+    A rejected payment has an entry only in the payer's account.
+    """
     newest = look.connection.execute(_refused_to(look.tables.payments), {"account": account})
     return (newest.scalar() or 0) > last_of(height)
 
 
 @lru_cache(maxsize=4)
 def _refused_to(payments: Table) -> Select[Any]:
-    refused = payments.c.reason != literal_column("0")  # spelled as in the index
+    refused = payments.c.reason != literal_column("0")  # must match the index predicate exactly
     own = payments.c.payee == bindparam("account")
     return select(func.max(payments.c.position)).where(own, refused)

@@ -1,6 +1,7 @@
-"""Whom a bank's directory knows behind the accounts of its payments: names for its own people's pages and files, and for nobody else.
+"""Adds payee names from a bank's directory to the web pages and exports that its staff see.
 
-Streams, webhooks and answers to programs carry none: whatever leaves the books cannot be forgotten with them.
+Streams, webhooks and API responses never include names, because data that has left the books
+service cannot be erased.
 """
 
 from collections.abc import Mapping
@@ -14,12 +15,14 @@ from tallystick.services.personal_data.payee_entry import reading_of
 
 
 def for_people(look: Look) -> Look:
-    """The same look, whose payments say by name who is paid."""
+    """Return a copy of the snapshot whose queries include payee names."""
     return replace(look, names_payees=True)
 
 
 def named(look: Look, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[int, Party]:
-    """The same people, by the names that the viewer's bank has for them, if this look is for people."""
+    """Return `people` with names from the viewer's payee directory, if the snapshot includes payee
+    names.
+    """
     if not look.names_payees or look.vault is None or not people or not _has_directory(viewer):
         return people
     accounts = {party.account for party in people.values()}
@@ -33,7 +36,7 @@ def named(look: Look, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[in
 
 
 def accounts_named(look: Look, viewer: Viewer, text: str) -> Mapping[bytes, str]:
-    """Accounts whose payees a text names, by name, IBAN or number, with their names."""
+    """Return the accounts and names of the payees that match a name, IBAN or account number."""
     if look.vault is None or not _has_directory(viewer):
         return {}
     marks = reading_of(text).marks

@@ -1,4 +1,4 @@
-"""What a payer has sent since one of their payments was held.
+"""Summarizes what a payer has sent since one of their payments was held.
 
 A reviewer needs this to notice a payer who splits the held amount into payments below the limit.
 """
@@ -19,11 +19,11 @@ from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.view_models import Asset, PayerActivity
 
 SETTLED_MAX: Final = 1_000
-"""The newest settled payments of one payer and asset that are counted."""
+"""Maximum number of recent settled payments counted per payer and asset."""
 
 
 def activity_since(look: Look, holds: Sequence[AnyRow]) -> dict[bytes, tuple[PayerActivity, ...]]:
-    """Return the payer's later payments, by asset, for each of these rows of the table `waits`."""
+    """Return the payer's later activity, per asset, for each held payment (a row of `waits`)."""
     by_payer: dict[int, list[AnyRow]] = defaultdict(list)
     for hold in holds:
         by_payer[hold.payer].append(hold)
@@ -37,7 +37,9 @@ def activity_since(look: Look, holds: Sequence[AnyRow]) -> dict[bytes, tuple[Pay
 
 
 def _later_payments(look: Look, payer: int, after: int) -> Mapping[Asset, Sequence[AnyRow]]:
-    """Return the payments that settled or are still held, by asset, the newest first."""
+    """Return the payer's settled and still-held payments after a position, by asset, newest
+    first.
+    """
     entries, payments, waits = look.tables.entries.c, look.tables.payments.c, look.tables.waits.c
     end = last_of(look.as_of.height)
     columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)

@@ -1,4 +1,6 @@
-"""Payments by what people call them: the id on the ledger, the text that it was made from, or the reference that the payer's bank keeps."""
+"""Finds payments by ledger id, by the text from which the id was derived, or by payment
+reference.
+"""
 
 import re
 from typing import Final
@@ -14,16 +16,17 @@ from tallystick.services.books.tables import id_end
 from tallystick.services.books.visibility import SEEN, Shown, Viewer
 
 SAME_ID_MAX: Final = 1_000
-"""Payments looked at for one id: every account may use it, and anybody may repeat it."""
+"""Maximum number of payments examined per id. Any account may use an id, and may resubmit it."""
 
 _MEANT_AS_ID: Final = re.compile(r"\s*(0x)?[0-9a-fA-F]+(-[0-9a-fA-F]+){0,4}\s*")
-"""Hex digits or a UETR, perhaps with one too few."""
+"""Matches text that looks like a hex id or a UETR, even if a digit is missing."""
 
 
 def positions_of(look: Look, viewer: Viewer, wanted: Wanted) -> set[int]:
-    """Where payments of the wanted id or reference stand. A reference finds nothing for those who may not read it.
+    """Return the positions of the payments with the id or reference in the query.
 
-    `Refused(BAD_FIELD)` for what looks like an id and is none.
+    A reference matches only if the viewer may read it. Raises `Refused(BAD_FIELD)` for text that
+    looks like an id but is malformed.
     """
     found = _by_reference(look, viewer, wanted.id) if isinstance(wanted.id, str) else set()
     try:
@@ -36,7 +39,9 @@ def positions_of(look: Look, viewer: Viewer, wanted: Wanted) -> set[int]:
 
 
 def _by_id(look: Look, id_: bytes, payer: int | None = None) -> set[int]:
-    """The newest `SAME_ID_MAX`, whoever used it, or those of one payer."""
+    """Return the positions of the newest `SAME_ID_MAX` payments with this id, optionally of one
+    payer.
+    """
     payments = look.tables.payments.c
     statement = select(payments.position).where(payments.id_end == id_end(id_), payments.id == id_)
     if payer is not None:

@@ -1,6 +1,7 @@
-"""What a payment names, as its viewer reads it: the request that it pays, or the payment that it gives back.
+"""Resolves what a payment refers to: the payment request it pays, or the payment it refunds.
 
-Anybody may write anybody's payment into his own, so a refund is one only if it goes the same way back: from the payee to the payer.
+A payer can put any reference in a payment, so a payment counts as a refund only if it goes from the
+original payee to the original payer.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,11 +16,11 @@ from tallystick.services.books.read_snapshot import Look
 
 AnyRow: TypeAlias = Any
 REFUNDS_SHOWN_MAX = 100
-"""Of one payment; each part that is given back is one."""
+"""Maximum number of refunds listed for one payment. Each partial refund counts as one."""
 
 
 def refunds_in(look: Look, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
-    """Position of each refund among these rows → the place of the payment that it gives back."""
+    """Map the position of each refund in `rows` to the position of the original payment."""
     named = {row.position: _named(row.request) for row in rows if row.request is not None}
     wanted = {place.position for place in named.values() if place is not None}
     if not wanted:
@@ -40,7 +41,7 @@ def refunds_in(look: Look, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
 
 
 def refunds_of(look: Look, place: Place) -> tuple[Place, ...]:
-    """Where the settled refunds of the payment at this place stand, the oldest first."""
+    """Return the positions of the settled refunds of the payment at `place`, oldest first."""
     payments = look.tables.payments.c
     paid = look.connection.execute(
         select(payments.payer, payments.payee).where(payments.position == place.position)
@@ -63,7 +64,7 @@ def refunds_of(look: Look, place: Place) -> tuple[Place, ...]:
 
 
 def request_in(row: AnyRow) -> bytes | None:
-    """The commitment that the payment names, None if it names none."""
+    """Return the commitment of the payment request that this payment pays, or None."""
     named: bytes | None = row.request
     return None if named is None or named.startswith(REFUND) else named
 

@@ -20,7 +20,7 @@ from tallystick.services.books.view_models import Asset, Line, Page
 from tallystick.services.books.visibility import Viewer
 
 PROCESSING_MAX: Final = 200
-"""Held payments in one response, latest deadline first; a request normally has at most one."""
+"""Maximum number of held payments per response. A request normally has at most one."""
 
 
 @dataclass(frozen=True, slots=True)

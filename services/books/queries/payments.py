@@ -1,5 +1,7 @@
-"""Payments of the whole ledger, as far as the viewer may know of them: a search over all, one by its place or its id, and the entries of
-all accounts that are his, which streams and webhooks follow.
+"""Ledger-wide payment queries, restricted to what the viewer may see.
+
+Covers search across all payments, lookup by position or id, and the combined entries of all the
+viewer's accounts, which feed event streams and webhooks.
 """
 
 from typing import Any, Final
@@ -43,17 +45,17 @@ from tallystick.services.books.view_models import KnownPayment, Line, Page
 from tallystick.services.books.visibility import Viewer
 
 TOUCHED_MAX: Final = 2_000
-"""Payments of which `touched` names the accounts."""
+"""Maximum number of payments for which `touched` lists the affected accounts."""
 _NOT_ITS_OWN: Final = (
     RejectReason.UNKNOWN_ACCOUNT,
     RejectReason.WRONG_KEYS,
     RejectReason.ID_TAKEN,
 )
-"""Outcomes that are about some bytes and leave the id to another payment."""
+"""Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
 def payments(look: Look, viewer: Viewer, wanted: Wanted) -> Page[KnownPayment]:
-    """One page of all that the viewer may know of, in ledger order or against it."""
+    """Return one page of the payments that the viewer may see, oldest or newest first."""
 
     def find(part: Wanted) -> FoundRows:
         if viewer.is_customer:
@@ -76,8 +78,11 @@ def payments(look: Look, viewer: Viewer, wanted: Wanted) -> Page[KnownPayment]:
 
 
 def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
-    """One page of what happened in all accounts that are the viewer's. A payment between two of them has a line for each, and no page
-    ends between these. Of the filters, those on the payment itself count."""
+    """Return one page of the entries of all accounts that the viewer may read.
+
+    A payment between two such accounts has one line for each, and both are always on the same page.
+    Only filters on the payment itself apply.
+    """
     if viewer.is_customer:
         return own_entries(look, viewer, wanted)
     conditions = None if viewer.sees_nothing else fitting(look, viewer, wanted)
@@ -98,7 +103,10 @@ def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
 
 
 def touched(look: Look, after: Place) -> frozenset[bytes] | None:
-    """The accounts in which anything happened behind a place: whom a new block concerns. None: more than `TOUCHED_MAX` payments."""
+    """Return the accounts affected by payments after position `after`.
+
+    Returns None if there are more than `TOUCHED_MAX` such payments.
+    """
     rows, accounts = look.tables.payments.c, look.tables.accounts.c
     behind = look.connection.execute(
         select(rows.payer, rows.payee, rows.status)
@@ -116,10 +124,11 @@ def touched(look: Look, after: Place) -> frozenset[bytes] | None:
 
 
 def payment(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
-    """The payment at a place, or the one that an account made under an id (of several, the newest).
+    """Return the payment at a position, or the newest payment with a given (account, id).
 
-    `Refused(NOT_FOUND)` as well for one that the viewer may not know of. By id, a stranger hears FOREIGN_ACCOUNT, whether the id was
-    used or not, since ids may be guessed.
+    Raises `Refused(NOT_FOUND)` if it does not exist or the viewer may not see it. Ids can be
+    guessed, so a lookup by id on an account that the viewer may not read raises FOREIGN_ACCOUNT
+    whether or not the id was used.
     """
     row = look.connection.execute(_one(look, which)).first()
     seen = () if row is None else payments_of(look, viewer, (row,))
@@ -127,7 +136,7 @@ def payment(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> K
         return seen[0]
     if not isinstance(which, Place):
         own_account(look, viewer, which[0])
-    raise Refused(RejectReason.NOT_FOUND, "There is no such payment on the certified ledger.")
+    raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 
 def _one(look: Look, which: Place | tuple[bytes, bytes]) -> Select[Any]:
@@ -148,14 +157,16 @@ def _one(look: Look, which: Place | tuple[bytes, bytes]) -> Select[Any]:
 
 
 def _issues_of(look: Look, wanted: Wanted) -> list[tuple[ColumnElement[bool], ...]]:
-    """What the index of issues knows of the wanted ones, asset by asset."""
+    """Return, for each requested asset, the conditions that select its range in the issuance
+    index.
+    """
     codes = asset_codes(look) if wanted.asset is None else (wanted.asset,)
     rows = look.tables.payments.c
     return [(rows.asset == asset_number(look, code), issued(look)) for code in codes]
 
 
 def _ranges(look: Look, viewer: Viewer, wanted: Wanted) -> list[Range]:
-    """Where a bank or a supervisor finds what he wants."""
+    """Return the index ranges to scan for a bank's or a supervisor's query."""
     conditions = fitting(look, viewer, wanted)
     if conditions is None:
         return []

@@ -1,7 +1,7 @@
-"""Days, months and years as ranges of heights, in the network's own time zone.
+"""Converts days, months and years in the network's time zone into ranges of block heights.
 
-A period is what lies between two moments; a day without a block is a period too, whose last height is the one before its first. So
-each period ends where the next one begins, and a closing balance is the next opening balance.
+A period without blocks is valid: its last height is one less than its first. Each period therefore
+ends where the next begins, and its closing balance is the next opening balance.
 """
 
 from dataclasses import dataclass
@@ -17,17 +17,19 @@ from tallystick.services.books.read_snapshot import Look
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """Blocks of `first_height` … `last_height`, whose time is at least `begin_ms` and less than `end_ms`."""
+    """A time interval from `begin_ms` (inclusive) to `end_ms` (exclusive), and its range of
+    blocks.
+    """
 
     begin_ms: int
     end_ms: int
     first_height: int
     last_height: int
-    """`first_height` - 1 if no block falls into it."""
+    """Equal to `first_height` - 1 if the period has no blocks."""
 
 
 def height_at(look: Look, time_ms: int) -> int:
-    """The last block at or before a time; 0 before the first one."""
+    """Return the height of the last block at or before `time_ms`, or 0 if there is none."""
     blocks = look.tables.blocks.c
     found = look.connection.execute(
         select(blocks.height)
@@ -39,28 +41,31 @@ def height_at(look: Look, time_ms: int) -> int:
 
 
 def time_of(look: Look, height: int) -> int:
-    """The time of a block, in milliseconds; 0 for one that is not there."""
+    """Return a block's timestamp in milliseconds, or 0 if the block is not indexed."""
     blocks = look.tables.blocks.c
     return look.connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
 
 
 def height_in(position: ColumnElement[int]) -> ColumnElement[int]:
-    """The height of a position, as the database finds it."""
+    """Return a SQL expression that extracts the block height from a position."""
     return position.op(">>")(literal_column(str(INDEX_BITS)))
 
 
 def period_of(look: Look, text: str, zone: ZoneInfo) -> Period:
-    """The period of `2026`, `2026-12` or `2026-12-23`. `Refused(BAD_REQUEST)` for what is none."""
+    """Parse a year, month or day (`2026`, `2026-12`, `2026-12-23`) into a period.
+
+    Raises `Refused(BAD_REQUEST)` for any other text.
+    """
     begin, end = days_of(text)
     return between(look, midnight_ms(begin, zone), midnight_ms(end, zone))
 
 
 def between(look: Look, begin_ms: int, end_ms: int) -> Period:
-    """The period from one moment up to another, which is left out."""
+    """Return the period from `begin_ms` (inclusive) to `end_ms` (exclusive)."""
     first, last = height_at(look, begin_ms - 1) + 1, height_at(look, end_ms - 1)
     return Period(begin_ms, end_ms, first, last)
 
 
 def day_of(time_ms: int, zone: ZoneInfo) -> date:
-    """The day into which a moment falls."""
+    """Return the calendar date of a timestamp in the given time zone."""
     return datetime.fromtimestamp(time_ms // 1000, zone).date()

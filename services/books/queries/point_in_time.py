@@ -1,10 +1,10 @@
-"""The books as they stood at a moment of the past: every question that is asked of such a `Look` answers as it would have then.
+"""Point-in-time queries: a read snapshot (`Look`) that returns the results of an earlier moment.
 
     then = as_of(look, day.to_ms)
-    near_limits(then, viewer)             # who was near a limit when that day ended
+    near_limits(then, viewer)  # accounts near a limit at the end of that day
 
-Each question reads only up to the block that its look shows. What the tables say of today alone, such as an account's tier, is asked for with
-the height (`names.tier_at`).
+Every query reads only up to the snapshot's block. Values that the tables store only in their
+current form, such as an account's tier, are reconstructed for that height (`tier_at`).
 """
 
 from dataclasses import replace
@@ -15,11 +15,13 @@ from tallystick.services.books.view_models import AsOf
 
 
 def as_of(look: Look, time_ms: int) -> Look:
-    """Return the look after the last block before a moment; the same look if no newer block is known."""
+    """Return a snapshot as of the last block before `time_ms`, or `look` itself if it has no later
+    block.
+    """
     if time_ms > look.as_of.time_ms:
         return look
     height = height_at(look, time_ms - 1)
-    # What was answered before is kept with the newest height: for an earlier one it is of no use.
-    # Before the founding there is the genesis block alone, whose time is that of the founding.
+    # The cache is keyed to the latest height, so it is disabled for earlier ones. Before the
+    # network started there is only the genesis block, whose timestamp is the start time.
     shown_ms = min(time_of(look, height), time_ms - 1)
     return replace(look, as_of=AsOf(height, shown_ms), memory=None, is_past=True)

@@ -1,4 +1,4 @@
-"""Rows of the tables as the values that clients get, without what the viewer may not see."""
+"""Converts table rows into the values returned to clients, omitting what the viewer may not see."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -19,22 +19,22 @@ from tallystick.services.books.visibility import RULED, SEEN, Shown, Viewer
 
 LINE_PARTIES: Final = ("account", "payer", "payee", "other")
 PAYMENT_PARTIES: Final = ("payer", "payee")
-"""Columns that hold accounts."""
+"""Columns that contain account numbers."""
 
 AnyRow: TypeAlias = Any
-"""A row as `index_scan` finds it, or as it was kept (`page_cache`): both have the same fields."""
+"""A row from an index scan or from the page cache. Both have the same fields."""
 
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """Who and what stands behind the numbers of some rows."""
+    """The accounts and assets that a set of rows refers to, keyed by their internal numbers."""
 
     people: Mapping[int, Party]
     codes: Mapping[int, Asset]
 
 
 def names_of(look: Look, rows: Sequence[AnyRow], columns: Sequence[str]) -> Names:
-    """Look up the accounts in these columns, and the assets."""
+    """Look up the accounts referenced in `columns` of these rows, and the rows' assets."""
     numbers = {getattr(row, column) for row in rows for column in columns}
     return Names(parties(look, numbers), assets(look, {row.asset for row in rows}))
 
@@ -42,7 +42,10 @@ def names_of(look: Look, rows: Sequence[AnyRow], columns: Sequence[str]) -> Name
 def lines_of(
     look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
 ) -> tuple[Line, ...]:
-    """Entries of accounts that the viewer may ask for. `found`: their names, if they were looked up before."""
+    """Convert entry rows into history lines, omitting what the viewer may not see.
+
+    Pass `found` if the rows' accounts and assets have already been looked up.
+    """
     found = found or names_of(look, rows, LINE_PARTIES)
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
@@ -82,7 +85,10 @@ def lines_of(
 def payments_of(
     look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
 ) -> tuple[KnownPayment, ...]:
-    """Each payment once, and only those that the viewer may know of. `found`: see `lines_of`."""
+    """Convert rows into payments, dropping duplicates and those that the viewer may not see.
+
+    `found` is the same as in `lines_of`.
+    """
     found = found or names_of(look, rows, PAYMENT_PARTIES)
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
@@ -117,7 +123,7 @@ def payments_of(
 def _references(
     look: Look, viewer: Viewer, rows: Sequence[AnyRow], people: Mapping[int, Party]
 ) -> Mapping[payment_references.Named, str]:
-    """What the payers' banks call these payments, as far as the viewer may read it."""
+    """Return the payment references for these rows that the viewer may read."""
     if look.vault is None:
         return {}
     wanted = {

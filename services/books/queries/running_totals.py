@@ -1,7 +1,8 @@
-"""An account's sums in one asset at any place of the ledger, and its lowest balance between two places. Both cost the same for a day and a year.
+"""Queries for an account's running totals at any position, and its lowest balance in a range.
 
-Every entry holds running sums (how many entries there were, how much ever left the account), so a year's totals are the difference of two
-rows. For the lowest balance, the table `stretches` holds the lowest of every so many entries.
+Both cost about the same for a day as for a year. Each entry stores running totals (entry count and
+cumulative outflow), so a period's totals are the difference between two rows. The `stretches` table
+stores the lowest balance of each fixed-size chunk of entries.
 """
 
 from collections.abc import Iterator
@@ -14,18 +15,18 @@ from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Look
 
 FEW: Final = 1_024
-"""Up to so many entries are read one by one; of more, the lowest of each stretch."""
+"""Maximum number of entries read individually. Larger ranges use each chunk's lowest balance."""
 
 
 class Standing(NamedTuple):
-    """An account's running sums in one asset."""
+    """An account's running totals in one asset."""
 
     number: int
-    """Entries so far."""
+    """Number of entries so far."""
     balance_minor: int
     out_minor: int
     position: int | None
-    """Position of the last entry, None if there is no entry."""
+    """Position of the last entry, or None if there are no entries."""
 
     def sent_since(self, earlier: "Standing") -> int:
         """Return how much left the account after `earlier`, in minor units."""
@@ -33,7 +34,7 @@ class Standing(NamedTuple):
 
 
 class Low(NamedTuple):
-    """A balance, with position and time of the entry that it followed."""
+    """A balance, with the position and time of the entry that produced it."""
 
     balance_minor: int
     position: int
@@ -41,7 +42,7 @@ class Low(NamedTuple):
 
 
 def standing(look: Look, account: int, asset: int, position: int) -> Standing:
-    """Return the account's running sums after the last entry at or before `position`."""
+    """Return the account's running totals after its last entry at or before `position`."""
     entries = look.tables.entries.c
     last = look.connection.execute(
         select(
@@ -62,24 +63,32 @@ def standing(look: Look, account: int, asset: int, position: int) -> Standing:
 
 
 def lowest(look: Look, account: int, asset: int, span: Span) -> Low | None:
-    """Return the lowest balance after any entry of the span, the earliest if it was reached twice; None without an entry."""
+    """Return the account's lowest balance in the span, or None if it has no entries there.
+
+    Ties go to the earliest entry.
+    """
     return min(_ends(look, account, asset, span), default=None)
 
 
 def lows(look: Look, account: int, asset: int, span: Span) -> list[Low]:
-    """Return balances of the span in ledger order, the lowest among them: every one if there are at most `FEW`, else the lowest of each stretch."""
+    """Return a sample of the account's balances in the span, in ledger order, including the lowest.
+
+    Returns every balance if there are at most `FEW`, and otherwise the lowest of each chunk.
+    """
     few = _entries(look, account, asset, span).order_by(*_order(look)).limit(FEW + 1)
     rows = look.connection.execute(few).all()
     if len(rows) <= FEW:
         return [Low(*row) for row in rows]
     inner = look.connection.execute(_stretches(look, account, asset, span)).all()
     found = {*_ends(look, account, asset, span), *(Low(*row) for row in inner)}
-    # The first stretch may have had its lowest before the span began.
+    # The first chunk's lowest balance may precede the span.
     return sorted((low for low in found if low.position >= span.low), key=lambda low: low.position)
 
 
 def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
-    """Yield up to three lowest balances: of the entries before the first whole stretch of the span, of all whole stretches, and of the entries after them."""
+    """Yield the lowest balance before, within and after the span's complete chunks (up to three
+    values).
+    """
     stretches = look.tables.stretches.c
     ends = look.connection.execute(
         select(func.min(stretches.position), func.max(stretches.position)).where(
@@ -91,7 +100,8 @@ def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
     first, last = ends
     parts = [_entries(look, account, asset, span)]
     if first is not None:
-        # The first stretch that ends in the span may begin before it, and the last one is not full yet.
+        # The first chunk that ends in the span may start before it, and the last chunk is
+        # incomplete.
         parts = [
             _entries(look, account, asset, Span(span.low, first)),
             _stretches(look, account, asset, Span(first + 1, last)),
@@ -105,7 +115,7 @@ def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
 
 
 def _entries(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
-    """Select balance, position and time of each entry of the span."""
+    """Build the query for the balance, position and time of each entry in the span."""
     entries = look.tables.entries.c
     time_ms = _time_of(look, entries.position)
     return select(entries.balance_minor, entries.position, time_ms).where(
@@ -121,7 +131,9 @@ def _order(look: Look) -> tuple[ColumnElement[int], ...]:
 
 
 def _stretches(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
-    """Select the same for the lowest entry of each stretch that ends in the span."""
+    """Build the query for the lowest balance, with position and time, of each chunk that ends in
+    the span.
+    """
     stretches = look.tables.stretches.c
     time_ms = _time_of(look, stretches.lowest_at)
     return (

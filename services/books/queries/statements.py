@@ -1,5 +1,6 @@
-"""An account over a stretch of time: a statement's totals (opening + in - out = closing), and the balance as a line. The entries
-themselves come page by page from `accounts.history`.
+"""Statement totals (opening + in - out = closing) and balance charts for an account over a period.
+
+The individual entries are paged separately by `history`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,7 +22,7 @@ from tallystick.services.books.view_models import Asset, Point, Totals
 from tallystick.services.books.visibility import Viewer
 
 POINTS_MAX: Final = 1_000
-"""Of one line: more than a screen is wide."""
+"""Maximum number of points in a balance chart, which is more than a screen can show."""
 
 
 def statement(
@@ -32,13 +33,18 @@ def statement(
     last_height: int,
     asset: str | None = None,
 ) -> tuple[Totals, ...]:
-    """The totals of blocks `first_height` … `last_height`, by asset code; of one asset or of all that the account ever held.
+    """Return the account's totals for blocks `first_height` to `last_height`, sorted by asset code.
 
-    `last_height` = `first_height` - 1 is a period without a block. `Refused(BAD_REQUEST)` for one that ends before that.
+    Covers `asset`, or every asset that the account has held. `last_height` = `first_height` - 1
+    denotes a period without blocks. Raises `Refused(BAD_REQUEST)` if `last_height` is lower than
+    that.
     """
     number = own_account(look, viewer, account)
     if not 1 <= first_height <= last_height + 1:
-        raise Refused(RejectReason.BAD_REQUEST, "A statement goes from a block to a later one.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "Invalid block range: the first block must be at least 1 and not after the last block.",
+        )
     height_of(look, last_height)
     chosen = None if asset is None else asset_number(look, asset)
 
@@ -79,13 +85,17 @@ def curve(
     to_ms: int,
     points: int = 200,
 ) -> tuple[Point, ...]:
-    """The balance from one time up to another, as a line of steps: the opening balance, then at most `points` changes, and the closing
-    balance at the end or now. Of more changes than that, each step shows its lowest."""
+    """Return the points of a step chart of the account's balance from `from_ms` to `to_ms`.
+
+    The chart has the opening balance, at most `points` changes, and the closing or current balance.
+    If there are more changes, each step shows the lowest balance in its interval.
+    """
     number = own_account(look, viewer, account)
     if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
         raise Refused(
             RejectReason.BAD_REQUEST,
-            f"A line has 1 to {POINTS_MAX} points, from a time to a later one.",
+            f"A balance chart requires 1 to {POINTS_MAX} points and a start time before the "
+            "end time.",
         )
     code, period = asset_number(look, asset), between(look, from_ms, to_ms)
     span = Span(first_of(period.first_height), last_of(period.last_height))
@@ -109,7 +119,9 @@ def curve(
 
 
 def _steps(changes: Sequence[Low], from_ms: int, end_ms: int, points: int) -> Iterator[Low]:
-    """All of a few, or the lowest in each of `points` equal parts of the time."""
+    """Reduce `changes` to at most `points` values by taking the lowest balance in equal time
+    intervals.
+    """
     if len(changes) <= points:
         yield from changes
         return

@@ -1,5 +1,7 @@
-"""Balances and totals that were answered before, and still hold: those of a period that is over always do, others while nothing happens in
-their account. Not here: whether somebody may ask for the account.
+"""Caches account balances and statement totals.
+
+A result for a completed period is always valid. Other results are valid until the account has a new
+entry. The caller must check that the viewer may read the account.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,13 +18,13 @@ S = TypeVar("S")
 
 
 class Sums(msgspec.Struct, Generic[S], array_like=True):
-    """An answer as it is kept."""
+    """A cached set of balances or totals."""
 
     height: int
-    """Up to where the books had come."""
+    """The latest indexed height at the time the result was cached."""
     account: bytes
     until: int | None
-    """The last height that counts; None: whatever the newest one is."""
+    """The last height included, or None for the latest height."""
     sums: tuple[S, ...]
 
 
@@ -38,15 +40,18 @@ def sums_of(
     decoder: msgspec.msgpack.Decoder[Sums[S]],
     compute: Callable[[], tuple[S, ...]],
 ) -> tuple[S, ...]:
-    """Return what `compute()` does, from memory if it is there. `account`: itself and its number; `until`: the last height that counts; `about`:
-    what else the answer depends on."""
+    """Return the result of `compute()`, from the cache if it is still valid.
+
+    `account` is the account's id and internal number, `until` is the last height included, and
+    `about` is the rest of the cache key.
+    """
     memory = look.memory
     if memory is None:
         return compute()
     name, number = account
     newest = look.as_of.height
     end = None if until >= newest else until
-    # Of a period that is over, an asset that the account had later makes one more line, of zeros.
+    # An asset first used after a completed period adds a line of zeros to that period's result.
     lines = 0 if end is None else len(assets_held(look, number))
     question = msgspec.msgpack.encode((*about, look.tables.generation, name, end, lines))
 

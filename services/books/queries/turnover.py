@@ -18,7 +18,9 @@ from tallystick.services.books.view_models import Totals
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """One asset in one period: opening + received - paid - `newly_reserved_minor` = closing."""
+    """Turnover in one asset and period: opening + received - paid - `newly_reserved_minor` =
+    closing.
+    """
 
     received_minor: int = 0
     paid_minor: int = 0
@@ -28,7 +30,7 @@ class Turnover:
 
     @property
     def newly_reserved_minor(self) -> int:
-        """Negative if less is reserved at the end than at the start."""
+        """The increase in reserved funds over the period. Negative if they decreased."""
         return self.reserved_after_minor - self.reserved_before_minor
 
 

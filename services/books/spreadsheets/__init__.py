@@ -1,1 +1,1 @@
-"""Tables that leave as files for spreadsheets: one set of rows, as CSV or as a workbook of Excel."""
+"""Exports tables as CSV files or Excel workbooks, from a common row format."""

@@ -1,4 +1,4 @@
-"""The cells of a table, before anybody has said how they are written: text stays text, amounts are numbers, times are dates."""
+"""Format-independent cell types for exported tables: text, integers, amounts and timestamps."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,21 +15,21 @@ class Amount:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A time, in milliseconds since 1970."""
+    """A timestamp, as Unix time in milliseconds."""
 
     ms: int
 
 
 Cell: TypeAlias = str | int | Amount | Moment | None
-"""None: an empty cell."""
+"""The value of one cell. None is an empty cell."""
 Row: TypeAlias = Sequence[Cell]
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column: its name for programs, and what people read above it."""
+    """A column of an exported table, with a machine-readable name and a display title."""
 
     name: str
     title: str
     width: int = 14
-    """In a workbook, in characters."""
+    """Column width in a workbook, in characters."""

@@ -1,4 +1,7 @@
-"""Rows as CSV (RFC 4180). Programs get points and ISO times; people get what their spreadsheet takes for numbers and dates in their country."""
+"""Writes rows as CSV (RFC 4180), either machine-readable or localized for a user's spreadsheet.
+
+The machine-readable style uses decimal points and ISO 8601 times.
+"""
 
 import csv
 import io
@@ -16,39 +19,45 @@ BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel reads Zürich as ZÃ¼rich."""
 
 _WITH_COMMA: Final = frozenset(["az", "be", "bg", "ca", "cs", "da", "de", "el", "es", "et", "eu", "fi", "fr", "gl", "hr", "hu", "hy", "id", "is", "it", "ka", "kk", "lt", "lv", "mk", "nb", "nl", "nn", "no", "pl", "pt", "ro", "ru", "sk", "sl", "sq", "sr", "sv", "tr", "uk", "vi"])  # fmt: skip
-"""Languages whose countries mostly write 1.250,75."""
+"""Languages whose countries mostly use a decimal comma, as in 1.250,75."""
 _WITH_POINT: Final = frozenset(["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", "PE", "PR", "SV", "US"])  # fmt: skip
-"""Countries that speak one of them, and write a decimal point."""
+"""Countries that use one of those languages but write a decimal point."""
 
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """How a file is written."""
+    """The formatting options of a CSV file."""
 
     separator: str = ","
     decimal: str = "."
     for_people: bool = False
-    """With a byte-order mark, and times as spreadsheets know them, in the network's zone."""
+    """Whether to add a byte order mark and use a spreadsheet-friendly time format in the network's
+    zone.
+    """
 
 
 PLAIN: Final = Style()
-"""For programs."""
+"""The machine-readable style."""
 
 
 def style_for(languages: str, decimal: str = "") -> Style:
-    """Return how somebody's spreadsheet reads numbers: as `decimal` says (comma or point), else as in the first of his browser's languages."""
+    """Return the CSV style that suits a user's spreadsheet application.
+
+    `decimal` ("comma" or "point") sets the decimal mark. If it is empty, the first of the browser's
+    `languages` decides.
+    """
     first = languages.split(",", maxsplit=1)[0].partition(";")[0].strip()
     language, _, country = first.replace("_", "-").partition("-")
     comma = language.lower() in _WITH_COMMA and country.upper() not in _WITH_POINT
     if decimal:
         comma = decimal == "comma"
-    # Excel separates by semicolons wherever a comma is taken, and in Switzerland.
+    # Excel expects semicolons wherever the decimal mark is a comma, and also in Switzerland.
     separator = ";" if comma or country.upper() in {"CH", "LI"} else ","
     return Style(separator, "," if comma else ".", for_people=True)
 
 
 def csv_text(rows: Sequence[Row], zone: ZoneInfo, style: Style = PLAIN) -> str:
-    """Return these rows as lines."""
+    """Format rows as CSV text."""
     text = io.StringIO()
     writer = csv.writer(text, delimiter=style.separator, lineterminator="\r\n")
     writer.writerows([_written(cell, zone, style) for cell in row] for row in rows)

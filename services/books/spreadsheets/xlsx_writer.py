@@ -1,6 +1,7 @@
-"""Rows as a workbook of Excel (xlsx), row after row into a file: however long it is, it takes little memory.
+"""Streams rows into an Excel workbook (xlsx), using little memory regardless of its size.
 
-Text is written as text, so nothing in it is a formula, a date or a number; amounts are numbers with all their decimals. Not here: which rows.
+Strings are written as text, so they are never interpreted as formulas, dates or numbers. Amounts
+are written as numbers with all their decimal places.
 """
 
 from collections.abc import Sequence
@@ -16,13 +17,15 @@ if TYPE_CHECKING:
     from xlsxwriter import Format, Worksheet
 
 ROWS_MAX: Final = 1_048_576
-"""Of a sheet, its head included. More rows go on in the next sheet."""
+"""Maximum number of rows per sheet, including the header. Further rows go to a new sheet."""
 DIGITS_MAX: Final = 15
-"""Digits of a number that a spreadsheet keeps. A longer amount is written as text: no digit of it may change."""
+"""Significant digits that a spreadsheet preserves. Longer amounts are written as text to stay
+exact.
+"""
 
 
 class Workbook:
-    """One table. Used in a thread: it writes to a disk."""
+    """Writes one table to an xlsx file. It blocks on disk I/O, so use it from a thread."""
 
     def __init__(self, file: Path, name: str, columns: Sequence[Column], zone: ZoneInfo) -> None:
         from xlsxwriter import Workbook as File
@@ -44,7 +47,7 @@ class Workbook:
         self._begin_sheet()
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Write the next rows."""
+        """Append rows to the workbook."""
         for row in rows:
             if self._at == ROWS_MAX:
                 self._end_sheet()
@@ -54,7 +57,7 @@ class Workbook:
             self._at += 1
 
     def close(self) -> None:
-        """Finish the file."""
+        """Finish and close the file."""
         self._end_sheet()
         self._file.close()
 
@@ -90,7 +93,9 @@ class Workbook:
                 self._sheet.write_datetime(self._at, column, moment, self._moment)
 
     def _decimals(self, exponent: int) -> "Format":
-        """Numbers with all decimals of their asset; spreadsheets show the signs of their own country."""
+        """Return the cell format for amounts with `exponent` decimal places. Spreadsheets localize
+        the separators.
+        """
         if exponent not in self._amounts:
             places = f".{'0' * exponent}" if exponent else ""
             self._amounts[exponent] = self._file.add_format({"num_format": f"#,##0{places}"})

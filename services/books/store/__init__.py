@@ -1,1 +1,5 @@
-"""What people have added to the books and no ledger can give back: references, notes, webhooks. `rebuild` leaves it alone."""
+"""The store: user data that cannot be derived from the ledger, such as references, notes and
+webhooks.
+
+A rebuild does not touch it.
+"""

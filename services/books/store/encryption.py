@@ -1,4 +1,8 @@
-"""How the rows of what people have added are sealed: for the people whose accounts they name, and for their own place in the table alone."""
+"""Helpers for encrypting rows in the store.
+
+Each row is encrypted with the keys of the people whose accounts it mentions, and is bound to its
+own identity so that it cannot be moved.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -8,22 +12,22 @@ from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 HOUSE: Final = "house:books"
-"""The mark of a person who is nobody: what belongs to the bank itself is sealed with his key."""
+"""Identifier of the pseudo-person whose key encrypts the bank's own data."""
 
 
 def holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
-    """Whose accounts these are."""
+    """Return the person who owns each account."""
     return vault.persons([[account_mark(account)] for account in accounts])
 
 
 def written(people: Iterable[PersonId]) -> bytes:
-    """The column `people`."""
+    """Encode person ids for the `people` column."""
     return b"".join(people)
 
 
 def people_in(column: bytes) -> list[PersonId]:
-    """The same, read."""
-    if len(column) == ID_BYTES:  # nearly always
+    """Decode the person ids in a `people` column."""
+    if len(column) == ID_BYTES:  # the common case
         return [PersonId(column)]
     return [PersonId(column[start : start + ID_BYTES]) for start in range(0, len(column), ID_BYTES)]
 
@@ -38,4 +42,4 @@ def note_purpose(account: bytes, id_: bytes | None) -> str:
 
 WEBHOOK: Final = "webhook"
 REFERENCE: Final = "reference"
-"""Purposes of tokens."""
+"""Purpose labels for search tokens."""

@@ -1,6 +1,6 @@
-"""What people say of payments that a model has noticed: fraud, or not. Training learns from it.
+"""Stores dispositions: each institution's decision on whether a flagged payment was fraud.
 
-Decided here: whose word a verdict is. Not here: who may see a notice (`queries.fraud_alerts`), or give a verdict (`giving_verdicts`).
+Models are trained on them. Other modules decide who may see an alert or record a disposition.
 """
 
 from typing import Final, NamedTuple
@@ -11,11 +11,11 @@ from tallystick.services.books.store.fraud_tables import SUPERVISOR, VERDICT_HIS
 from tallystick.services.books.visibility import Viewer
 
 AUTHOR_MAX: Final = 160
-"""Characters that the column has room for."""
+"""Width of the `author` column, in characters."""
 
 
 class Said(NamedTuple):
-    """One house's newest word on one payment."""
+    """One institution's latest disposition of one payment."""
 
     position: int
     house: int
@@ -24,17 +24,19 @@ class Said(NamedTuple):
 
 
 def has_tables(connection: Connection) -> bool:
-    """Return whether the store has the tables of `fraud_tables`, which come together. One that an earlier release has made has none."""
+    """Return whether the store has the fraud tables. A store from an earlier release does not."""
     return inspect(connection).has_table(VERDICTS.name)
 
 
 def house_of(viewer: Viewer) -> int | None:
-    """Return for whom somebody speaks: `SUPERVISOR`, or his bank. None for a customer, and for who reads nothing."""
+    """Return the viewer's institution: `SUPERVISOR`, their bank's id, or None if they have neither
+    role.
+    """
     return SUPERVISOR if viewer.everything else viewer.bank
 
 
 def verdicts(connection: Connection) -> list[Said]:
-    """Return all verdicts in ledger order, the supervisor's before the bank's."""
+    """Return all dispositions in ledger order, with the supervisor's before the bank's."""
     if not has_tables(connection):
         return []
     rows = VERDICTS.c
@@ -43,7 +45,7 @@ def verdicts(connection: Connection) -> list[Said]:
 
 
 def say(connection: Connection, said: Said, author: str, now_ms: int) -> None:
-    """Store a verdict. The previous one of the same institution moves to `VERDICT_HISTORY`."""
+    """Store a disposition, and move the institution's previous one to `VERDICT_HISTORY`."""
     rows = VERDICTS.c
     replaced = connection.execute(
         delete(VERDICTS)

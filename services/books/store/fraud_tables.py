@@ -1,6 +1,7 @@
-"""The tables in which the fraud service (`services.fraud`) tells the books what it has seen, and in which people say whether it was right.
+"""Tables for the fraud service's scores and health, and for officers' dispositions of its alerts.
 
-Payments are named by their position on the ledger, so every row survives a rebuild. No row holds a name or a text of a customer.
+Payments are identified by ledger position, so the rows survive a rebuild. No row contains a
+customer's name or text.
 """
 
 from typing import Final
@@ -12,15 +13,15 @@ from tallystick.services.books.store.tables import KEPT
 from tallystick.services.books.tables import Number
 
 SUPERVISOR: Final = -1
-"""The `house` of a verdict that is no bank's."""
+"""The `house` value of a disposition recorded by the supervisor rather than by a bank."""
 
 
 class Reason(Struct, frozen=True, array_like=True):
-    """Why a payment looks odd, in words."""
+    """A human-readable reason why a payment looks unusual."""
 
     text: str
     is_of_payee: bool = False
-    """Whether it tells of the payee's dealings with others, which are no business of another bank."""
+    """Whether it reveals the payee's activity with others, which other banks may not see."""
 
 
 NOTICES: Final = Table(
@@ -33,8 +34,12 @@ NOTICES: Final = Table(
     Column("model", LargeBinary, nullable=False),
     Column("reasons", LargeBinary, nullable=False),
 )
-"""What the model said of a payment with a high score, and of each that waits. `bank`: the payer's. `score`: basis points, those that were signed if the payment
-was scored before it was ordered. `is_high`: it belongs on the list of work. `reasons`: `Reason`s as JSON, the strongest first."""
+"""The model's result for each payment that scored high or was held.
+
+`bank` is the payer's bank. `score` is in basis points, and is the signed score if the payment was
+scored before ordering. `is_high` puts it in the review queue. `reasons` is a JSON list of `Reason`,
+most significant first.
+"""
 Index("fraud_notices_of", NOTICES.c.bank, NOTICES.c.is_high, NOTICES.c.position)
 Index("fraud_notices_high", NOTICES.c.is_high, NOTICES.c.position)
 
@@ -47,7 +52,10 @@ VERDICTS: Final = Table(
     Column("author", String(160), nullable=False),
     Column("said_ms", Number, nullable=False),
 )
-"""Whether a person found a payment to be fraud; training learns from it. `house`: the payer's bank, or `SUPERVISOR`. Each has one word, its newest."""
+"""Each institution's latest disposition per payment, which is used to train models.
+
+`house` is the payer's bank or `SUPERVISOR`.
+"""
 Index("fraud_verdicts_said", VERDICTS.c.house, VERDICTS.c.said_ms)
 
 VERDICT_HISTORY: Final = Table(
@@ -60,7 +68,7 @@ VERDICT_HISTORY: Final = Table(
     Column("author", String(160), nullable=False),
     Column("said_ms", Number, nullable=False),
 )
-"""Rows of `VERDICTS` that a later verdict replaced, in the order of `number`. Training ignores them."""
+"""Superseded rows of `VERDICTS`, ordered by `number`. Training ignores them."""
 Index(
     "fraud_verdict_history_of",
     VERDICT_HISTORY.c.position,
@@ -77,37 +85,40 @@ STRETCHES: Final = Table(
     Column("payments", Number, nullable=False),
     Column("digest", LargeBinary, nullable=False),
 )
-"""Which model scored the payments behind the position `after` up to `until`, and the SHA-256 of all their features and scores: a replay must find the same."""
+"""The model that scored each range of payments, from position `after` (exclusive) to `until`.
+
+`digest` is the SHA-256 of their features and scores, which a replay must reproduce.
+"""
 
 
 class Drifted(Struct, frozen=True):
-    """A feature whose values are spread otherwise than in the model's data."""
+    """A feature whose distribution has drifted from the model's training data."""
 
     feature: str
     words: str
-    """What the feature is, for people."""
+    """A human-readable description of the feature."""
     index: int
     """Population stability index in hundredths."""
 
 
 class Health(Struct, frozen=True):
-    """How the service goes."""
+    """A health report of the fraud service."""
 
     height: int
-    """Every payment up to this block is scored."""
+    """All payments up to this block have been scored."""
     model: str
-    """Digest of the model that counts, in hex."""
+    """Digest of the active model, in hex."""
     is_approved: bool
-    """False: no trained model is approved, and the trees that learn from the stream count."""
+    """False if no trained model is approved, in which case the online-learning trees are used."""
     judged: int
-    """How many of the last payments the next figures are about; 0: too few yet."""
+    """Number of recent payments that the following figures cover, or 0 if there are too few."""
     odd_per_mille: int
-    """Of them, those that score 50 % or more. About 10 are usual."""
+    """Share of those payments that score 50% or more, per thousand. About 10 is normal."""
     is_score_drift: bool
     drifted: tuple[Drifted, ...] = ()
-    """The worst first; empty: payments look as the model knows them."""
+    """Features that have drifted, worst first. Empty if there is no drift."""
     shadow: str = ""
-    """The model that waits for its approval."""
+    """The shadow model that is awaiting approval."""
     shadow_odd_per_mille: int = 0
 
 
@@ -118,5 +129,9 @@ HEALTH: Final = Table(
     Column("told_ms", Number, nullable=False),
     Column("health", LargeBinary, nullable=False),
 )
-"""One row, number 1, or none where no service ever ran. `health`: `Health` as JSON. `told_ms`: by the service's clock; it tells at least every `TOLD_S`."""
+"""The latest health report: one row with number 1, or none if the service has never run.
+
+`health` is a `Health` as JSON. `told_ms` is the report time by the service's clock. The service
+reports at least every `TOLD_S`.
+"""
 TOLD_S: Final = 10

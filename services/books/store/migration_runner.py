@@ -1,4 +1,4 @@
-"""Brings the tables of what people have added to the form that this release knows."""
+"""Runs the Alembic migrations that bring the store's tables up to this release's schema."""
 
 from pathlib import Path
 from typing import Final
@@ -12,12 +12,15 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.personal_data.vault import Vault
 
 VERSIONS: Final = "kept_version"
-"""The table that says which migrations have run."""
+"""The table in which Alembic records the applied revisions."""
 
 
 def migrate(connection: Connection, vault: Vault | None = None) -> None:
-    """Run what is missing, in the caller's transaction: all of it or nothing. `OperationalError` for a newer release's tables. `vault`: seals what
-    earlier releases have kept in plain texts; not needed for a new database."""
+    """Apply all pending migrations atomically, in the caller's transaction.
+
+    `vault` encrypts data that earlier releases stored in plaintext, and is not needed for a new
+    database. Raises `OperationalError` if the tables are from a newer release.
+    """
     config = Config()
     config.set_main_option("script_location", str(Path(__file__).with_name("migrations")))
     config.attributes |= {"connection": connection, "vault": vault}
@@ -27,5 +30,6 @@ def migrate(connection: Connection, vault: Vault | None = None) -> None:
         if "locate revision" not in str(error):
             raise
         raise OperationalError(
-            "the books' database is of a newer release: start that one, or restore a copy from before"
+            "the books database was written by a newer release; run that release, or restore "
+            "an earlier backup"
         ) from None

@@ -1,4 +1,4 @@
-"""What people write beside a payment or an account: who has seen to it, and how."""
+"""Stores the notes that staff attach to a payment or an account, such as how it was handled."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -18,12 +18,12 @@ from tallystick.services.personal_data.vault import Vault
 SHOWN_MAX: Final = 200
 _SAID: Final = msgspec.json.Encoder()
 _READ: Final = msgspec.json.Decoder(tuple[str, str])
-"""Text and author."""
+"""Decodes a note's text and author."""
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """One of them."""
+    """A staff note on a payment or an account."""
 
     text: str
     author: str
@@ -39,11 +39,15 @@ def write(
     text: str,
     now_ms: int,
 ) -> Note:
-    """Keep a note for the viewer's own house. `id_` None: about the account. `Refused(BAD_FIELD)` for an empty or too long one."""
+    """Store a note for the viewer's institution, on a payment or (if `id_` is None) on the account.
+
+    Raises `Refused(BAD_FIELD)` if the text is empty or too long.
+    """
     text = text.strip()
     if not text or len(text) > NOTE_MAX or "\0" in text:
         raise Refused(
-            RejectReason.BAD_FIELD, f"a note has 1 to {NOTE_MAX:,} characters, none of them NUL"
+            RejectReason.BAD_FIELD,
+            f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters",
         )
     owner, people = _house(viewer), holders(vault, [account])
     author = conceal_principal(vault, viewer.name)
@@ -62,7 +66,7 @@ def write(
 def beside(
     connection: Connection, vault: Vault, viewer: Viewer, account: bytes, id_: bytes | None
 ) -> list[Note]:
-    """What the viewer's own house has written, the oldest first."""
+    """Return the notes of the viewer's institution on a payment or account, oldest first."""
     about = NOTES.c.id.is_(None) if id_ is None else NOTES.c.id == id_
     rows = connection.execute(
         select(NOTES)
@@ -74,14 +78,16 @@ def beside(
 
 
 def read(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
-    """What these rows say, but for those about somebody who has been erased."""
+    """Decrypt note rows, skipping those of people who have been erased."""
     stored = [note for _, note in opened(vault, rows)]
     name = reveal(vault, {note.author for note in stored})
     return [Note(note.text, name[note.author], note.written_ms) for note in stored]
 
 
 def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]]:
-    """Return each row that opens with its note, whose author is still a pseudonym."""
+    """Return each row that can be decrypted, paired with its note. The author remains a
+    pseudonym.
+    """
     rows = list(rows)
     contents = vault.open_many(
         (people_in(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
@@ -94,7 +100,7 @@ def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]
 
 
 def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
-    """Replace the authors that earlier releases stored by name with pseudonyms."""
+    """Replace author names that earlier releases stored in plaintext with pseudonyms."""
     in_order = select(NOTES).order_by(NOTES.c.number)
     oldest = opened(vault, connection.execute(in_order.limit(SHOWN_MAX)))
     if all(is_concealed(note.author) for _, note in oldest):
@@ -109,11 +115,16 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
 
 
 def _house(viewer: Viewer) -> int | None:
-    """Whose notes these are: a bank's, or the supervisor's (None). `Refused(FORBIDDEN)` for a customer's token."""
+    """Return the owner of the viewer's notes: a bank id, or None for the supervisor.
+
+    Raises `Refused(FORBIDDEN)` for a customer's token.
+    """
     if viewer.everything:
         return None
     if viewer.participant is None:
-        raise Refused(RejectReason.FORBIDDEN, "Notes are for a bank's people and the supervisor.")
+        raise Refused(
+            RejectReason.FORBIDDEN, "Notes are available only to bank staff and supervisors."
+        )
     return viewer.participant
 
 

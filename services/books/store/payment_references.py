@@ -1,4 +1,6 @@
-"""What the payer's bank calls a payment: its own reference, which is never on the ledger."""
+"""Stores payment references: the text by which the payer's bank identifies a payment off the
+ledger.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
@@ -37,15 +39,18 @@ from tallystick.services.personal_data.vault import Vault
 
 FOUND_MAX: Final = 200
 TOGETHER_MAX: Final = 1_000
-"""References in one call."""
+"""Maximum number of references per call."""
 
 Named = tuple[bytes, bytes]
-"""Account and id of a payment."""
+"""Identifies a payment by its payer's account and its id."""
 
 
 def as_written(text: str) -> str:
-    """The reference as it is kept: with its own spaces and joiners, and without what would turn the text beside it round.
-    `Refused(BAD_FIELD)` for an empty or too long one, and for control characters."""
+    """Normalize a reference for storage: remove bidirectional controls, but keep spaces and
+    joiners.
+
+    Raises `Refused(BAD_FIELD)` if it is empty, is too long or contains control characters.
+    """
     kept = "".join(each for each in text if each not in BIDI_CONTROLS).strip()
     shows = all(
         each in INVISIBLE_CHARACTERS or category(each) == "Zs" or each.isprintable()
@@ -53,7 +58,7 @@ def as_written(text: str) -> str:
     )
     if not plain(kept) or len(text) > TEXT_MAX or not shows:
         raise Refused(
-            RejectReason.BAD_FIELD, f"a reference has 1 to {TEXT_MAX} characters that show"
+            RejectReason.BAD_FIELD, f"a reference must have 1 to {TEXT_MAX} printable characters"
         )
     return kept
 
@@ -61,9 +66,14 @@ def as_written(text: str) -> str:
 def note(
     connection: Connection, vault: Vault, named: Sequence[tuple[Named, str]], now_ms: int
 ) -> None:
-    """Keep a reference for each payment, in the place of an earlier one. `Refused(BAD_FIELD)` for an empty or too long one."""
+    """Store a reference for each payment, replacing any earlier one.
+
+    Raises `Refused(BAD_FIELD)` if a reference is empty or too long.
+    """
     if len(named) > TOGETHER_MAX:
-        raise Refused(RejectReason.BAD_FIELD, f"at most {TOGETHER_MAX} references at once")
+        raise Refused(
+            RejectReason.BAD_FIELD, f"too many references: the limit is {TOGETHER_MAX} per request"
+        )
     texts = {payment: as_written(text) for payment, text in named}
     if texts:
         for some in batched(texts):
@@ -72,7 +82,7 @@ def note(
 
 
 def sealed_rows(vault: Vault, texts: Mapping[Named, str], now_ms: int) -> list[dict[str, Any]]:
-    """The rows of these references."""
+    """Encrypt references and return the rows to insert."""
     accounts = list({account for account, _ in texts})
     person = dict(zip(accounts, holders(vault, accounts), strict=True))
     sealed = vault.seal_many(
@@ -93,14 +103,14 @@ def sealed_rows(vault: Vault, texts: Mapping[Named, str], now_ms: int) -> list[d
 
 
 def of(connection: Connection, vault: Vault, payments: Iterable[Named]) -> dict[Named, str]:
-    """The references of these payments, as far as there are any."""
+    """Return the references of those payments that have one."""
     return read(
         vault, (row for some in batched(payments) for row in connection.execute(*_question(some)))
     )
 
 
 def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[Named, str]:
-    """What these rows say, but for those about somebody who has been erased."""
+    """Decrypt reference rows, skipping those of people who have been erased."""
     found = [(row.account, row.id, row.people, row.sealed) for row in rows]
     opened = vault.open_many(
         [
@@ -116,8 +126,11 @@ def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[Named, str]:
 
 
 def _question(payments: Sequence[Named]) -> tuple[Select[Any], dict[str, bytes]]:
-    """The statement that finds these payments, and its values. It is made once for each size, since making it takes longer than it runs; a
-    size is a power of two, and the last payment fills it up."""
+    """Return the statement and parameters that look up these payments' references.
+
+    Building the statement is slower than running it, so one is cached per power-of-two size and
+    padded with the last payment.
+    """
     size = 1 << (len(payments) - 1).bit_length()
     values = {}
     for number in range(size):
@@ -137,7 +150,7 @@ def _statement(size: int) -> Select[Any]:
 
 
 def named(connection: Connection, vault: Vault, text: str) -> list[Named]:
-    """Payments whose reference is this text, at most `FOUND_MAX`."""
+    """Return up to `FOUND_MAX` payments whose reference matches this text."""
     found = connection.execute(_NAMED, {"tokens": vault.tokens(folded(text), REFERENCE)})
     return [(row.account, row.id) for row in found]
 
@@ -151,13 +164,13 @@ _NAMED: Final = (
 
 
 def are_plain(connection: Connection) -> bool:
-    """Whether the books are still those of a release that kept references as plain texts."""
+    """Return whether the store still has an earlier release's plaintext references."""
     columns = inspect(connection).get_columns(REFERENCES.name)
     return any(column["name"] == "text" for column in columns)
 
 
 def plain_of(connection: Connection, payments: Iterable[Named]) -> dict[Named, str]:
-    """`of`, from such books."""
+    """Return the references of these payments from a store that still holds them in plaintext."""
     text: ColumnElement[str] = literal_column("text")
     rows = REFERENCES.c
     return {
@@ -168,13 +181,18 @@ def plain_of(connection: Connection, payments: Iterable[Named]) -> dict[Named, s
 
 
 def batched(payments: Iterable[Named]) -> Iterator[list[Named]]:
-    """In parts that SQLite takes as one condition: it allows a depth of 1,000."""
+    """Split payments into batches that fit in one SQLite condition, whose depth is limited to
+    1,000.
+    """
     rest = iter(payments)
     while some := list(islice(rest, 500)):
         yield some
 
 
 def among(payments: Iterable[Named]) -> ColumnElement[bool]:
-    """The rows of exactly these payments, each found by the key: SQLite reads all rows for `(account, id) IN (…)`."""
+    """Return a SQL condition that matches these payments by primary key.
+
+    SQLite would scan the whole table for `(account, id) IN (…)`.
+    """
     rows = REFERENCES.c
     return or_(*(and_(rows.account == account, rows.id == id_) for account, id_ in payments))

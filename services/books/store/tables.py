@@ -1,6 +1,7 @@
-"""The tables of what people have added. A change here is a migration in `migrations/versions`, and a test holds the two equal.
+"""The store's tables for user data: references, notes, webhooks and deliveries.
 
-Payments are named by account and id, as their payer signed them, so every row survives a rebuild of the tables beside it.
+Any change here needs a migration in `migrations/versions`, and a test checks that the two agree.
+Payments are identified by the account and id that the payer signed, so the rows survive a rebuild.
 """
 
 from typing import Final
@@ -11,11 +12,11 @@ from tallystick.services.books.tables import Number
 from tallystick.services.personal_data.tables import STORE
 
 TEXT_MAX: Final = 140
-"""Characters of a reference: what a payment message of ISO 20022 has room for."""
+"""Maximum length of a reference in characters, the same as in an ISO 20022 payment message."""
 NOTE_MAX: Final = 2_000
 
 KEPT: Final = STORE
-"""With the tables of `services/personal_data`: one store, one row of migrations."""
+"""Shared with the personal data tables, so that the store has one set of migrations."""
 
 REFERENCES: Final = Table(
     "references",
@@ -27,7 +28,9 @@ REFERENCES: Final = Table(
     Column("token", LargeBinary, nullable=False),
     Column("noted_ms", Number, nullable=False),
 )
-"""What the payer's bank calls a payment. `people`: whose keys have sealed the text. `token`: by which a search finds it."""
+"""Encrypted payment references. `people` lists whose keys encrypt the text, and `token` is for
+search.
+"""
 Index("references_token", REFERENCES.c.token)
 
 NOTES: Final = Table(
@@ -41,7 +44,10 @@ NOTES: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("written_ms", Number, nullable=False),
 )
-"""What somebody has written beside an account or a payment, and who. `owner`: the bank that reads it; NULL: the supervisor."""
+"""Encrypted notes on an account or payment, with their authors.
+
+`owner` is the bank that may read the note, or NULL for the supervisor.
+"""
 Index("notes_about", NOTES.c.account, NOTES.c.id)
 
 WEBHOOKS: Final = Table(
@@ -58,9 +64,13 @@ WEBHOOKS: Final = Table(
     Column("made_ms", Number, nullable=False),
     Column("held_ms", Number, nullable=False),
 )
-"""Who is told of payments by HTTP. `sealed`: whoever made it, so that he is told what he may see, and the secrets that sign. `maker`: by which
-his own are found. `account`: one account's payments, or NULL: all of the viewer's. `position`: up to where events have been queued.
-`held_ms`: until when one server cares for it, so that of several servers one sends."""
+"""Webhook subscriptions.
+
+`sealed` contains the signing secrets and the creator, whose access rights determine the events
+sent. `maker` is a search token for listing a creator's webhooks. `account` restricts events to one
+account, or is NULL for all the creator's accounts. `position` is how far events have been queued.
+`held_ms` is the end of the lease that ensures only one server sends.
+"""
 
 DELIVERIES: Final = Table(
     "deliveries",
@@ -72,5 +82,5 @@ DELIVERIES: Final = Table(
     Column("next_ms", Number),
     Column("why", String(256), nullable=False),
 )
-"""Events that have not arrived yet. `next_ms` NULL: given up, until somebody sends it again."""
+"""Undelivered webhook events. `next_ms` is NULL if retries have stopped until the owner resends."""
 Index("deliveries_next", DELIVERIES.c.next_ms)

@@ -1,1 +1,3 @@
-"""How blocks come to the books: asked of nodes, checked against the certificates, kept for ever."""
+"""Fetches blocks from nodes, verifies them against quorum certificates and stores them
+permanently.
+"""

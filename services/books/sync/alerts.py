@@ -1,4 +1,4 @@
-"""Alarms: what a person must look at. Each is raised once, and ends when its cause has gone."""
+"""Stores operator alerts. Each alert is raised once, and is resolved when its cause goes away."""
 
 from enum import StrEnum
 
@@ -8,22 +8,24 @@ from tallystick.services.books.tables import ALARMS
 
 
 class AlarmKind(StrEnum):
-    """What is wrong."""
+    """The kinds of alerts that the books service raises."""
 
     BALANCE = "balance"
-    """About an account, in hex: the certified state says something else than the books."""
+    """An account's indexed balance differs from the certified state. The subject is the account in
+    hex.
+    """
     TWO_BLOCKS = "two-blocks"
-    """The members have certified two blocks at one height. The books stand still."""
+    """The validators certified two different blocks at one height. Indexing has stopped."""
     HISTORY_GONE = "history-gone"
-    """No node has the blocks that the books need next."""
+    """No node has the next blocks that must be indexed."""
     PEOPLE_KEYS = "people-keys"
-    """The store and the key database do not match (see `reconciliation`)."""
+    """The store and the key database do not match."""
 
 
 def raise_alarm(
     connection: Connection, kind: AlarmKind, about: str, height: int, sentence: str, now_ms: int
 ) -> bool:
-    """Write it down, unless it is there already. Whether it is new."""
+    """Record an alert unless it is already open. Return whether it is new."""
     if about in alarms_about(connection, kind):
         return False
     connection.execute(
@@ -35,7 +37,7 @@ def raise_alarm(
 
 
 def end_alarm(connection: Connection, kind: AlarmKind, about: str, now_ms: int) -> bool:
-    """Its cause has gone. Whether there was one."""
+    """Resolve an open alert. Return whether there was one."""
     columns = ALARMS.c
     open_one = (columns.kind == kind.value, columns.about == about, columns.ended_ms.is_(None))
     return bool(
@@ -44,7 +46,7 @@ def end_alarm(connection: Connection, kind: AlarmKind, about: str, now_ms: int) 
 
 
 def alarms_about(connection: Connection, kind: AlarmKind) -> dict[str, str]:
-    """What open alarms of a kind are about → their sentences."""
+    """Return the messages of the open alerts of one kind, keyed by subject."""
     columns = ALARMS.c
     rows = connection.execute(
         select(columns.about, columns.sentence).where(

@@ -1,7 +1,8 @@
-"""Follows the ledger: asks for blocks, checks them, and writes them, while the next ones are on their way.
+"""The block follower: fetches, verifies and indexes blocks in a pipeline.
 
-Records, rows and height are one transaction, so whoever kills this process at any moment loses nothing and doubles nothing. Blocks that come
-while one transaction runs go into the next one together: the further behind the books are, the cheaper a block gets.
+The stored blocks, derived rows and height are committed in one transaction, so the process can be
+killed at any time without losing or duplicating data. Blocks that arrive during a transaction are
+batched into the next one, so the cost per block falls as the lag grows.
 """
 
 import asyncio
@@ -42,36 +43,43 @@ from tallystick.services.books.sync.proof_collector import ProofKeeping
 from tallystick.services.books.sync.reconciliation import Comparing
 
 WAIT_MS: Final = 5_000
-"""How long a node may wait for its next block before another is asked: an idle network makes one a second."""
+"""How long a node may wait for its next block before another is tried. An idle network makes one a
+second.
+"""
 BEHIND_MS: Final = 5_000
-"""Age of a node's newest block from which on another may have a newer one."""
+"""A node whose latest block is older than this may be lagging behind other nodes."""
 RUNS_AHEAD: Final = 8
-"""Checked runs that wait to be written, about a megabyte and 2,500 payments each."""
+"""Maximum number of verified ranges queued for writing. Each is about 1 MB or 2,500 payments."""
 PAYMENTS_AT_ONCE: Final = 16_384
-"""A transaction closes with the run that brings it to this, after about half a second: readers of SQLite's log wait no longer."""
+"""Payments after which a transaction is committed. Keeps SQLite readers' waits to about half a
+second.
+"""
 GATHER: Final = 4
-"""After a transaction, more blocks are awaited for so many times as long as it took, up to `GATHER_S_MAX`. Ids come in no order, so every
-transaction writes most pages of their indexes anew: a thousand payments cost as much in one of their own as 2,500 in a large one."""
+"""After a transaction, wait this multiple of its duration for more blocks, up to `GATHER_S_MAX`.
+
+Ids are random, so each transaction rewrites most pages of their indexes. 1,000 payments in a
+separate transaction cost as much as 2,500 in a large one.
+"""
 GATHER_S_MAX: Final = 0.25
 AGAIN_S: Final = 1.0
-"""Before a next attempt, once something has failed; it doubles up to `AGAIN_S_MAX`."""
+"""Initial retry delay after a failure. It doubles up to `AGAIN_S_MAX`."""
 AGAIN_S_MAX: Final = 30.0
 TELL_MS: Final = 10_000
-"""Between two lines about something that takes minutes."""
+"""Interval between progress log messages during a rebuild."""
 
 _NEXT: Final = "the next block"
-"""What an alarm about lost history is about."""
+"""The subject of the alert for missing history."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 class TwoBlocks(OperationalError):
-    """The members have certified two blocks at one height."""
+    """The validators have certified two different blocks at the same height."""
 
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """A run that may be written, and who gave it."""
+    """A verified block range, with the name and height of the node that provided it."""
 
     run: CheckedRun
     by: str
@@ -79,7 +87,10 @@ class Checked:
 
 
 async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -> None:
-    """Follow the ledger until `stop` is set. `OperationalError` if these books cannot be this network's, or a file cannot be used."""
+    """Index the ledger until `stop` is set.
+
+    Raises `OperationalError` if the database belongs to another network or a file cannot be used.
+    """
     network = open_network(config)
     lines, statuses = Lines(config, network), HttpStatuses(config, network)
     try:
@@ -99,7 +110,9 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
 
 
 async def _until_one_ends(*works: Coroutine[object, object, object]) -> None:
-    """Run these until one of them ends, and stop the others. Raises what it raised."""
+    """Run coroutines until the first one finishes, then cancel the rest. Propagates its
+    exception.
+    """
     tasks = [*map(asyncio.create_task, works)]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -112,7 +125,7 @@ async def _until_one_ends(*works: Coroutine[object, object, object]) -> None:
 
 
 class Follower:
-    """The one writer of what follows from the ledger."""
+    """Fetches, verifies and indexes blocks. It is the only writer of ledger-derived data."""
 
     def __init__(
         self,
@@ -127,31 +140,34 @@ class Follower:
         self._now_ms = now_ms
         self._writer = BlockWriter()
         self._told_ms = 0
-        """When somebody was last told how far a renewal is."""
+        """Time of the last log message about rebuild progress."""
         self._lacks_history = False
-        """There is an alarm that nobody had our next block."""
+        """Whether an alert is open because no node had the next block."""
 
     async def run(self) -> None:
-        """Follow for ever. What fails is told, and tried again."""
+        """Index blocks until cancelled, logging and retrying after failures."""
         pause_s = AGAIN_S
         while True:
             began_s = time.monotonic()
             try:
                 await self._follow()
             except TwoBlocks as found:
-                log.critical("the books stand still", why=str(found))
+                log.critical("indexing has stopped", why=str(found))
                 await asyncio.Event().wait()
             except AnotherWriter as other:
-                log.warning("another process writes these books", height=other.height)
+                log.warning("another process is writing to the books database", height=other.height)
             except (OperationalError, SQLAlchemyError, OSError) as error:
-                log.error("the books cannot follow", why=str(error))
+                log.error("indexing failed and will be retried", why=str(error))
             if time.monotonic() - began_s > AGAIN_S_MAX:
                 pause_s = AGAIN_S
             await asyncio.sleep(pause_s)
             pause_s = min(AGAIN_S_MAX, 2 * pause_s)
 
     async def _follow(self) -> None:
-        """Go on from where the database stands, until something fails. After a fail-over that is a second after its server is back."""
+        """Index from the database's current height until an error occurs.
+
+        After a failover, indexing resumes within a second of the database becoming available.
+        """
         await write_once_up(self._database, standing)
         await renew(self._database, self._genesis, self._tell_renewal)
         while await self._database.write(self._write_kept):
@@ -161,31 +177,35 @@ class Follower:
         await _until_one_ends(self._read(checker, waiting), self._write(waiting))
 
     def _tell_renewal(self, height: int, goal: int) -> None:
-        """Tables of an older release are being made anew."""
+        """Log the progress of rebuilding an older release's tables, at most once per `TELL_MS`."""
         now_ms = self._now_ms()
         if now_ms - self._told_ms >= TELL_MS:
             self._told_ms = now_ms
-            log.info("tables are made anew for this release", height=height, goal=goal)
+            log.info("rebuilding tables for this release", height=height, goal=goal)
 
     def _begin(self, connection: Connection) -> Checker:
-        """Who knows the last block that is written. `TwoBlocks` if the books stand still."""
+        """Return a verifier positioned at the last indexed block. Raises `TwoBlocks` if a fork was
+        detected.
+        """
         for sentence in alarms_about(connection, AlarmKind.TWO_BLOCKS).values():
             raise TwoBlocks(sentence)
         self._lacks_history = bool(alarms_about(connection, AlarmKind.HISTORY_GONE))
-        found = present(standing(connection), "books without tables")
+        found = present(standing(connection), "the books database has no current table generation")
         return Checker(
             self._genesis, found.height, found.link, steps_to(connection, bounds.EPOCHS_PROVEN_MAX)
         )
 
     def _write_kept(self, connection: Connection) -> bool:
-        """Tables that were made anew may lack the last blocks, which are here already: write the next of them. False: there is none."""
-        found = present(standing(connection), "books without tables")
+        """Index the next stored blocks that a rebuilt generation is missing. Return False if there
+        are none.
+        """
+        found = present(standing(connection), "the books database has no current table generation")
         blocks = blocks_from(connection, found.height + 1)
         self._writer.write(connection, blocks)
         return bool(blocks)
 
     async def _read(self, checker: Checker, waiting: asyncio.Queue[Checked]) -> None:
-        """Ask for runs, and hand on what holds."""
+        """Fetch and verify block ranges, and queue the valid ones for writing."""
         while True:
             given = await self._ask(checker.height + 1)
             said = given.by.name, given.height
@@ -209,7 +229,7 @@ class Follower:
             await waiting.put(Checked(run, *said))
 
     async def _ask(self, first: int) -> Given:
-        """The next answer. That nobody has these blocks any more is an alarm."""
+        """Fetch blocks from height `first`. Raise an alert if no node has them any longer."""
         try:
             return await self._source.ask(first, WAIT_MS)
         except HistoryGone as gone:
@@ -218,7 +238,7 @@ class Follower:
             raise
 
     async def _write(self, waiting: asyncio.Queue[Checked]) -> None:
-        """Write what waits, all of it at once."""
+        """Write the queued block ranges in batches."""
         gather_s = 0.0
         while True:
             found = await gathered(waiting, gather_s)
@@ -229,7 +249,7 @@ class Follower:
                 waiting.task_done()
 
     def _keep(self, connection: Connection, found: Sequence[Checked], payments: int) -> None:
-        """Rows, records and height, in one transaction."""
+        """Write the derived rows, the raw blocks and the new height in one transaction."""
         runs, now_ms = [each.run for each in found], self._now_ms()
         self._writer.write(connection, [block for run in runs for block in run.blocks])
         keep_runs(connection, runs)
@@ -239,14 +259,19 @@ class Follower:
             self._lacks_history = False
 
     async def _compare(self, checker: Checker, given: Given) -> None:
-        """`TwoBlocks` if the node can prove that the members have certified another block in the place of our last one. Both are kept."""
+        """Raise `TwoBlocks` if the node proves that a different block was certified at the last
+        indexed height.
+
+        Both blocks are stored as evidence.
+        """
         data = await self._source.again(given, checker.height) if checker.height else None
         if data is None or not checker.contradicts(data):
             return
         height = checker.height
         sentence = (
-            f"the members have certified two blocks at height {height}: the one in these books, and another that {given.by.name} gives. Both"
-            f" are kept here. Ask the operators which ledger goes on, and begin that one's books in another database"
+            f"the validators have certified two blocks at height {height}: the one in this "
+            f"database, and a different one from {given.by.name}. Both are stored here. Ask "
+            "the operators which ledger continues, and index it into a new database"
         )
 
         def keep(connection: Connection) -> None:
@@ -259,7 +284,10 @@ class Follower:
 
 
 async def gathered(waiting: asyncio.Queue[Checked], gather_s: float) -> list[Checked]:
-    """What one transaction takes: what comes within `gather_s`, at least one run, and no more than `PAYMENTS_AT_ONCE` ask for."""
+    """Collect the block ranges for one transaction, waiting up to `gather_s` for more.
+
+    Returns at least one range, and stops early at `PAYMENTS_AT_ONCE` payments.
+    """
     found = list[Checked]()
     with suppress(TimeoutError):
         async with asyncio.timeout(gather_s):

@@ -1,8 +1,9 @@
-"""Believes of a node's answer what a quorum of the epoch's members has signed, and refuses the rest.
+"""Verifies block ranges received from nodes against the quorum certificates of their epoch.
 
-A run is taken whole or not at all. Headers hang together by their links up to the one that the certificate is over, transactions and outcomes
-by the roots in header and result. So every byte that the books keep is covered, and receipts made of them verify. Nothing is executed:
-the members have, and signed what came out. Not here: where runs come from (`node_selection`), how they are kept (`services.books.block_store`).
+A range is accepted or rejected as a whole. Block hashes chain each header to the certified one, and
+the Merkle roots in the header and result cover the transactions and outcomes. Every stored byte is
+therefore authenticated, and receipts built from it verify. Blocks are not executed, because the
+validators have signed the results. Fetching and storing blocks are in other modules.
 """
 
 from collections.abc import Sequence
@@ -24,26 +25,30 @@ from tallystick.services.books.certified_block import CheckedRun, blocks_of
 
 
 class AnotherNetwork(Refused):
-    """A node gave blocks of another network."""
+    """A node returned blocks from a different network."""
 
     def __init__(self, chain: int, ours: int) -> None:
         super().__init__(
             RejectReason.BAD_PROOF,
-            f"its blocks are of another network (chain {chain}) than the genesis file (chain {ours})",
+            f"the node's blocks are from another network (chain {chain}) than the genesis file "
+            f"(chain {ours})",
         )
 
 
 class AnotherHistory(Refused):
-    """A block that does not stand on our last one: a lie, or the members have certified two."""
+    """A block does not extend the last indexed block: the node is faulty, or the ledger has
+    forked.
+    """
 
     def __init__(self, height: int) -> None:
         super().__init__(
-            RejectReason.BAD_PROOF, f"its block {height} does not stand on the books' last block"
+            RejectReason.BAD_PROOF,
+            f"the node's block {height} does not extend the last indexed block",
         )
 
 
 class Checker:
-    """Knows the last block that was believed, and who votes on the next one."""
+    """Verifies consecutive block ranges, tracking the last verified block and the validator set."""
 
     def __init__(
         self,
@@ -53,7 +58,10 @@ class Checker:
         steps: Sequence[EpochStep] = (),
         verify: Verify = verify_vote,
     ) -> None:
-        """`steps`: the changes of members up to that block. `Refused` if they do not follow from genesis."""
+        """Start from a verified block. `steps` are the validator set changes up to that block.
+
+        Raises `Refused` if they do not follow from the genesis document.
+        """
         self.height, self.link = height, Link(link)
         self.epoch = len(steps)
         self._lane = genesis.lane
@@ -63,7 +71,11 @@ class Checker:
             self._epochs.follow(step)
 
     def take(self, data: bytes) -> CheckedRun:
-        """The run above our last block, which moves on to its end. `Refused` says what does not hold; then nothing has changed."""
+        """Verify an encoded block range that follows the last verified block, and advance to its
+        end.
+
+        Raises `Refused` if it is invalid, in which case the state is unchanged.
+        """
         run = BLOCK_RUN.decode(data)
         links = self._chained(run)
         self._check_certificate(run, links[-1])
@@ -78,7 +90,9 @@ class Checker:
         return CheckedRun(data, blocks_of(run, links), step)
 
     def contradicts(self, data: bytes) -> bool:
-        """Whether a run that begins at our last height proves that the members have certified another block there."""
+        """Return whether a range proves that a different block was certified at the last verified
+        height.
+        """
         try:
             run = BLOCK_RUN.decode(data)
             header = run.blocks[0].header
@@ -89,29 +103,35 @@ class Checker:
         return links[0] != self.link
 
     def _chained(self, run: BlockRun) -> list[Link]:
-        """The links of blocks that stand on each other, and the first on our last one, all of our epoch."""
+        """Check that the range extends the last verified block in the current epoch. Return its
+        hashes.
+        """
         first = run.blocks[0].header
         self._check_network(first)
         if first.height == self.height + 1 and first.parent_link != self.link:
             raise AnotherHistory(first.height)
         links = self._standing_on(self.link, self.height + 1, run)
         if first.epoch != self.epoch:
-            raise _false(f"block {first.height} is of epoch {first.epoch}, not {self.epoch}")
+            raise _false(
+                f"block {first.height} is from epoch {first.epoch}, expected epoch {self.epoch}"
+            )
         return links
 
     def _standing_on(self, link: bytes, first: int, run: BlockRun) -> list[Link]:
-        """The links of a chain of one epoch that begins at height `first` on `link`."""
+        """Check that the blocks form one epoch's chain from height `first` on parent `link`. Return
+        the hashes.
+        """
         epoch = run.blocks[0].header.epoch
         links: list[Link] = []
         for height, block in enumerate(run.blocks, first):
             header = block.header
             self._check_network(header)
             if header.height != height:
-                raise _false(f"block {header.height} stands in the place of block {height}")
+                raise _false(f"expected block {height}, got block {header.height}")
             if header.parent_link != link:
-                raise _false(f"block {height} does not stand on the one below")
+                raise _false(f"block {height} does not extend the previous block")
             if header.epoch != epoch:
-                raise _false(f"block {height} is of another epoch")
+                raise _false(f"block {height} is from a different epoch than the rest of the range")
             link = link_of(header, block.result)
             links.append(link)
         return links
@@ -121,69 +141,78 @@ class Checker:
             raise AnotherNetwork(header.chain, self._chain)
         if (header.version, header.lane) != (VERSION, self._lane):
             said = f"version {header.version} and lane {header.lane}"
-            raise _false(f"block {header.height} has {said}, which are not known here")
+            raise _false(f"block {header.height} has unsupported {said}")
 
     def _check_certificate(self, run: BlockRun, link: Link) -> None:
-        """A quorum of the epoch voted to commit exactly the last block."""
+        """Check that a quorum of the epoch's validators voted to commit the last block of the
+        range.
+        """
         certificate, header = run.certificate, run.blocks[-1].header
         named = (certificate.epoch, certificate.height, certificate.link, certificate.parent_link)
         wanted = (header.epoch, header.height, link, header.parent_link)
         if named != wanted or not certificate.commits:
-            raise _false(f"the certificate is not of block {header.height}")
+            raise _false(f"the quorum certificate does not commit block {header.height}")
         self._epochs.check(certificate)
 
     def _step(self, run: BlockRun) -> EpochStep | None:
-        """What opens the next epoch, if the run closes its own."""
+        """Return the validator set change if the range ends its epoch, and otherwise None."""
         *others, last = run.blocks
         if any(block.result.next_epoch != NO_CHANGE for block in others):
-            raise _false("the run goes on after the end of an epoch")
+            raise _false("the block range continues past the end of an epoch")
         if (run.opens is None) != (last.result.next_epoch == NO_CHANGE):
-            raise _false(f"who votes after block {last.header.height} is not said")
+            raise _false(
+                f"block {last.header.height}: the next validator set is missing or unexpected"
+            )
         if run.opens is None:
             return None
         return EpochStep(last.header, last.result, run.certificate, run.opens)
 
 
 def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
-    """The peaks and the links after them are the history that the first and the last block name."""
+    """Check the range's history tree peaks and block hashes against its first and last history
+    roots.
+    """
     if len(links) == 1:
         if run.peaks:
-            raise _false("a single block needs no history")
+            raise _false("a single-block range must not include history peaks")
         return
     first, last = run.blocks[0].header, run.blocks[-1].header
     if len(run.peaks) != 32 * first.height.bit_count():
-        raise _false(f"the history below block {first.height} is of another length")
+        raise _false(f"the history peaks before block {first.height} have the wrong length")
     history = Peaks(first.height, run.peaks)
     below = history.root()
     history.extend([leaf_hash(link) for link in links[:-1]])
     if (below, history.root()) != (first.history_root, last.history_root):
-        raise _false(f"the history below block {first.height} is another")
+        raise _false(f"the history before block {first.height} does not match the history roots")
 
 
 def _check_contents(block: RunBlock) -> None:
-    """Transactions and outcomes are those of header and result."""
+    """Check a block's transactions, outcomes and findings against the roots in its header and
+    result.
+    """
     height = block.header.height
     if root_of(leaf_hashes(block.bodies)) != block.header.tx_root:
-        raise _false(f"the transactions of block {height} do not give its root")
+        raise _false(f"the transactions of block {height} do not match its transaction root")
     if root_of(leaf_hashes(block.outcomes)) != block.result.receipts_root:
-        raise _false(f"the outcomes of block {height} do not give its root")
-    # Behind those of its transactions stand the outcomes of earlier payments that ended in this block, each with another cause.
+        raise _false(f"the outcomes of block {height} do not match its receipts root")
+    # Outcomes beyond the block's own transactions belong to earlier payments that ended in this
+    # block, so they must have a different cause.
     later = [OUTCOME.decode_own(leaf).cause for leaf in block.outcomes[len(block.bodies) :]]
     if len(block.bodies) > len(block.outcomes) or Cause.TRANSACTION in later:
-        raise _false(f"block {height} has not one outcome for each transaction")
+        raise _false(f"block {height} does not have exactly one outcome per transaction")
     if block.findings and _committed(block) != commitments_to(block.findings):
-        raise _false(f"the findings of block {height} are not those that its outcomes commit to")
+        raise _false(f"the findings of block {height} do not match the commitments in its outcomes")
 
 
 def _committed(block: RunBlock) -> list[bytes]:
-    """What the findings that a block comes with have to hash to."""
+    """Return the hash that each transaction's findings must have, according to its outcome."""
     outcomes = map(OUTCOME.decode_own, block.outcomes[: len(block.bodies)])
     hashes = [each.findings_hash if isinstance(each, Outcome2) else b"" for each in outcomes]
     return [each or _NOTHING for each in hashes]
 
 
 (_NOTHING,) = commitments_to([b""])
-"""Where no rule ran, no findings are kept."""
+"""The commitment to empty findings, for a transaction on which no rule ran."""
 
 
 def _false(what: str) -> Refused:

@@ -1,6 +1,7 @@
-"""The nodes as the books ask them: over HTTPS, each known by the key that network.json names.
+"""The HTTPS client with which the books service reads from nodes, pinned to the keys in
+network.json.
 
-Decided here: what an answer of HTTP means. Whether blocks are true says `block_verifier`, whom to ask next `node_selection`.
+This module interprets HTTP responses. Block verification and node selection are in other modules.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,7 +28,9 @@ from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.response_checks import Checker
 
 ANSWER_S: Final = 15.0
-"""What a node may take beyond the time that it was to wait: its largest answers, over a slow line."""
+"""Response timeout, added to the long-poll time. Allows for the largest response over a slow
+link.
+"""
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
 _PATIENCE: Final = Timeouts(answer_s=ANSWER_S)
@@ -35,32 +38,35 @@ _given = msgspec.msgpack.Decoder(GivenRun).decode
 
 
 class NoAnswer(Exception):
-    """Nothing usable came from a node; the text says why."""
+    """A node returned no usable response. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """What the certified state says that an account held."""
+    """An account's balances at one height, as proven by the certified state."""
 
     height: int
     minor: Mapping[str, int]
-    """By asset code."""
+    """Balances in minor units, by asset code."""
 
 
 class Node(Protocol):
-    """Somebody who has blocks."""
+    """A node from which blocks can be fetched."""
 
     @property
     def name(self) -> str: ...
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
-        """Blocks from `first` on; without any if there were none after `wait_ms`. `NoAnswer`, or `Refused(BELOW_SNAPSHOT)` with the fact
-        `whole_from`."""
+        """Return blocks from height `first`, or no blocks if none appear within `wait_ms`.
+
+        Raises `NoAnswer`, or `Refused(BELOW_SNAPSHOT)` with the first available height in
+        `whole_from`.
+        """
         ...
 
 
 class _Problem(Struct, frozen=True):
-    """What is read of RFC 9457."""
+    """The fields that are read from an RFC 9457 problem document."""
 
     code: str
     detail: str = ""
@@ -69,21 +75,25 @@ class _Problem(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class HttpNode:
-    """A real one."""
+    """A `Node` that is reached over HTTPS."""
 
     name: str
     _lines: "Lines"
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
-        """See `Node`."""
+        """Fetch blocks from this node. See `Node.blocks`."""
         return await self._lines.blocks(self.name, first, wait_ms)
 
 
 class Lines:
-    """Connections to all nodes of the books' configuration, under its token. A token that was renewed in its file is taken over."""
+    """Connections to all configured nodes. Reloads the access token if its file has been
+    renewed.
+    """
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
-        """`OperationalError` for a name that network.json does not have, and for a token that cannot be read."""
+        """Set up the connections. Raises `OperationalError` for an unknown node name or an
+        unreadable token.
+        """
         self._path = config.token
         self._genesis = network.genesis
         self._entries = chosen(network, config.follow)
@@ -100,7 +110,7 @@ class Lines:
         await self._endpoints.close()
 
     async def account(self, account: bytes) -> Proven:
-        """What an account holds, proven by whichever node answers. `NoAnswer` if none does."""
+        """Return an account's proven balances from any node. Raises `NoAnswer` if none responds."""
         try:
             found = await self._reader.balance(AccountId(account))
         except WalletError as error:
@@ -108,14 +118,16 @@ class Lines:
         return Proven(found.height, found.minor)
 
     async def record(self, account: bytes) -> ProvenRecord:
-        """The proof of an account as of a node's last block. `NoAnswer` if none gives it."""
+        """Return a proof of an account at a node's latest block. Raises `NoAnswer` if no node
+        provides one.
+        """
         try:
             return await self._reader.record(f"account/{account.hex()}")
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
 
     async def blocks(self, name: str, first: int, wait_ms: int) -> GivenRun:
-        """See `Node`."""
+        """Fetch blocks from the named node. See `Node.blocks`."""
         endpoint = self._endpoint(name)
         path, limit_s = f"/v1/blocks?from={first}&wait_ms={wait_ms}", wait_ms / 1_000 + ANSWER_S
         try:
@@ -129,7 +141,7 @@ class Lines:
                 return _given(answer.body)
             problem = msgspec.json.decode(answer.body, type=_Problem)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            raise NoAnswer(f"{name}: its answer {answer.status} cannot be read") from None
+            raise NoAnswer(f"{name}: could not parse the response (HTTP {answer.status})") from None
         if problem.code == RejectReason.BELOW_SNAPSHOT.code:
             reason = RejectReason.BELOW_SNAPSHOT
             raise Refused(reason, problem.detail, whole_from=problem.whole_from)
@@ -139,7 +151,7 @@ class Lines:
         return next(each for each in self._endpoints.all if each.name == name)
 
     async def _renew(self) -> None:
-        """Speak under the token that stands in the file now."""
+        """Reload the token file, and reconnect if the token has changed."""
         token = read_token(self._path)
         if token != self._token:
             self._token, old = token, self._endpoints
@@ -148,7 +160,7 @@ class Lines:
 
 
 def open_network(config: BooksConfig) -> NetworkFile:
-    """network.json and its genesis document, or `OperationalError`."""
+    """Load network.json and its genesis document. Raises `OperationalError` on failure."""
     try:
         return NetworkFile.load(config.network)
     except BadFile as error:
@@ -156,17 +168,23 @@ def open_network(config: BooksConfig) -> NetworkFile:
 
 
 def chosen(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEntry, ...]:
-    """The nodes of these names, in this order; without names, all, observers last."""
+    """Return the named nodes in the given order, or all nodes (observers last) if `names` is
+    empty.
+    """
     known = {entry.name: entry for entry in (*network.endpoints, *network.observers)}
     if unknown := [name for name in names if name not in known]:
         raise OperationalError(
-            f"follow names {', '.join(unknown)}, but network.json has {', '.join(known)}"
+            f"unknown nodes in `follow`: {', '.join(unknown)}; network.json lists "
+            f"{', '.join(known)}"
         )
     return tuple(known[name] for name in names) or tuple(known.values())
 
 
 def read_token(path: Path) -> str | AppToken:
-    """The token in a file, or what gets one if the file is TOML and names an app at its issuer. Otherwise `OperationalError`."""
+    """Read an access token from a file, or client credentials for obtaining one from a TOML file.
+
+    Raises `OperationalError` if the file is unreadable or invalid.
+    """
     if path.suffix == ".toml":
         try:
             return AppToken.load(path)
@@ -180,5 +198,7 @@ def read_token(path: Path) -> str | AppToken:
     except ValueError:
         text = ""
     if not text or len(text.split()) != 1:
-        raise OperationalError(f"{path} holds no token: `tallystick network token` makes one")
+        raise OperationalError(
+            f"{path} does not contain a token; create one with `tallystick network token`"
+        )
     return text

@@ -1,5 +1,7 @@
-"""Asks every node of network.json how it is, every few seconds. A certificate does not tell: it holds the first votes of a quorum, and a member
-that is well may be in none.
+"""Polls the status of every node in network.json every few seconds.
+
+Quorum certificates do not show health: they contain only the first votes to arrive, so a healthy
+validator may appear in none.
 """
 
 import asyncio
@@ -29,20 +31,20 @@ log = structlog.get_logger("tallystick.books")
 
 
 class Statuses(Protocol):
-    """Whoever can ask all nodes."""
+    """A source of status reports from all nodes."""
 
     @property
     def numbers(self) -> Mapping[str, int | None]:
-        """Name → the node's number, where network.json says it."""
+        """Each node's id by name, or None where network.json does not give one."""
         ...
 
     async def ask(self) -> list[NodeStatus]:
-        """What each says, or why it says nothing."""
+        """Return each node's status, or the error that prevented a response."""
         ...
 
 
 class HttpStatuses:
-    """Real ones, under the books' token, also once it was renewed in its file."""
+    """Fetches node statuses over HTTPS, reloading the access token when its file changes."""
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
         self._path, self._network = config.token, network
@@ -51,7 +53,9 @@ class HttpStatuses:
         self._endpoints: Endpoints | None = None
 
     async def ask(self) -> list[NodeStatus]:
-        """See `Statuses`. `OperationalError` if the token cannot be read."""
+        """Return the status of every node. Raises `OperationalError` if the token cannot be
+        read.
+        """
         token = read_token(self._path)
         if self._endpoints is None or token != self._token:
             await self.close()
@@ -66,7 +70,7 @@ class HttpStatuses:
 
 
 class NodeWatching:
-    """Keeps what the nodes say."""
+    """Polls the nodes and stores their statuses."""
 
     def __init__(
         self,
@@ -79,16 +83,16 @@ class NodeWatching:
         self._now_ms = now_ms
 
     async def run(self) -> None:
-        """Ask for ever. What fails is told, and tried again."""
+        """Poll until cancelled, logging and retrying after failures."""
         while True:
             try:
                 await self.round()
             except OperationalError as error:
-                log.warning("nobody knows how the nodes are", why=str(error))
+                log.warning("could not update node statuses", why=str(error))
             await asyncio.sleep(EVERY_S)
 
     async def round(self) -> None:
-        """Ask all of them once."""
+        """Poll every node once and store the results."""
         found = await self._statuses.ask()
         numbers, now_ms = self._statuses.numbers, self._now_ms()
         states = [_state(each, numbers.get(each.name), now_ms) for each in found]

@@ -1,7 +1,8 @@
-"""Whom to ask for the next blocks. One node serves as long as it answers, keeps up and does not lie; then the next one does.
+"""Selects the node from which to fetch the next blocks.
 
-Decided here: how long a node is left alone, and for what. One whose old blocks have gone is passed over until the books have come so far. Not
-here: HTTP (`nodes`), and what is a lie (`block_verifier`).
+One node is used for as long as it responds, keeps up and returns valid blocks. This module decides
+how long a node is skipped after each kind of failure. A node that has pruned old blocks is skipped
+until indexing reaches the blocks that it still has. HTTP and verification are in other modules.
 """
 
 import asyncio
@@ -20,12 +21,12 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.sync.node_client import NoAnswer, Node
 
 REST_S: Final = 0.5
-"""After a first silence; it doubles with each in a row."""
+"""Backoff after a node's first failure. It doubles with each consecutive failure."""
 REST_S_MAX: Final = 30.0
 LIAR_REST_S: Final = 600.0
-"""Somebody must look at such a node; until then it costs a question in ten minutes."""
+"""Backoff after a node returns invalid blocks. Such a node needs an operator's attention."""
 BEHIND_S: Final = 30.0
-"""For so long a node that lags is asked after those that do not."""
+"""How long a lagging node is ranked below the other nodes."""
 HEDGE_S: Final = 2.0
 """How long to wait for the newest block before a further node is queried in parallel. An idle
 network makes one a second, and clients wait only five seconds for the books service to index it."""
@@ -34,20 +35,20 @@ log = structlog.get_logger("tallystick.books")
 
 
 class HistoryGone(OperationalError):
-    """No node has the next block with its transactions any more."""
+    """No node still has the next block with its transactions."""
 
 
 @dataclass(slots=True)
 class Candidate:
-    """A node, and what is known of it."""
+    """A node from which blocks can be fetched, with its failure and backoff state."""
 
     node: Node
     failures: int = 0
-    """In a row."""
+    """Number of consecutive failures."""
     rests_until_s: float = 0.0
     behind_until_s: float = 0.0
     whole_from: int = 1
-    """Its first block that has its transactions."""
+    """The first block for which the node still has the transactions."""
 
     @property
     def name(self) -> str:
@@ -56,17 +57,17 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """An answer, and whose it is."""
+    """A node's response to a request for blocks."""
 
     by: Candidate
     height: int
-    """Of that node's last block, as it says."""
+    """The latest height that the node reported."""
     run: bytes | None
-    """An encoded `BlockRun` that nobody has checked; None: there is no such block yet."""
+    """An encoded, unverified `BlockRun`, or None if the requested block does not exist yet."""
 
 
 class Source:
-    """All nodes that may be asked."""
+    """Fetches blocks from the best available node, with backoff and hedged requests."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class Source:
         clock_s: Callable[[], float] = time.monotonic,
         hedge_s: float = HEDGE_S,
     ) -> None:
-        """`nodes`: the best first."""
+        """`nodes` must be in order of preference."""
         self._all = [Candidate(node) for node in nodes]
         self._clock_s = clock_s
         self._hedge_s = hedge_s
@@ -82,7 +83,9 @@ class Source:
         """The height in the last response; None if the last request failed."""
 
     async def ask(self, first: int, wait_ms: int) -> Given:
-        """The next answer about blocks from `first` on, whoever gives it. `HistoryGone` if nobody can."""
+        """Request blocks from height `first` until a node responds. Raises `HistoryGone` if no node
+        has them.
+        """
         while True:
             chosen = await self._choose(first)
             # Hedge only at the tip: two large responses could both time out on a slow link.
@@ -116,7 +119,7 @@ class Source:
                     del running[task]
                     if found is not None:
                         # An idle network makes a block a second, so the others may have moved on.
-                        self.behind(found.by, f"it stands at block {found.height}")
+                        self.behind(found.by, f"it is still at block {found.height}")
                         self._rest(found.by, REST_S)
                         empty = found
                 if not done and (spare := self._best(unasked, first)) is not None:
@@ -129,23 +132,25 @@ class Source:
             await asyncio.gather(*running, return_exceptions=True)
 
     async def again(self, given: Given, first: int) -> bytes | None:
-        """What the same node says about blocks from another height on."""
+        """Request blocks from height `first` from the node that sent `given`."""
         found = await self._asked(given.by, first, 0)
         return None if found is None else found.run
 
     def lied(self, node: Candidate, why: str) -> None:
-        """It gave what does not hold."""
-        log.error("a node's blocks were refused", node=node.name, why=why)
+        """Log that a node returned invalid blocks, and skip it for `LIAR_REST_S`."""
+        log.error("a node returned invalid blocks", node=node.name, why=why)
         self._rest(node, LIAR_REST_S)
 
     def behind(self, node: Candidate, why: str) -> None:
-        """Others may have more."""
+        """Mark a node as lagging, so that other nodes are preferred for a while."""
         if len(self._all) > 1:
-            log.debug("a node lags", node=node.name, why=why)
+            log.debug("a node is lagging", node=node.name, why=why)
         node.behind_until_s = self._clock_s() + BEHIND_S
 
     async def _choose(self, first: int) -> Candidate:
-        """Who is asked next, once one may be asked at all."""
+        """Return the best node that has block `first`, waiting if all such nodes are backing
+        off.
+        """
         while True:
             whole = [each for each in self._all if each.whole_from <= first]
             if not whole:
@@ -166,7 +171,7 @@ class Source:
         except NoAnswer as silence:
             chosen.failures += 1
             level = log.warning if chosen.failures == 1 else log.debug
-            level("a node does not answer", node=chosen.name, why=str(silence))
+            level("a node is not responding", node=chosen.name, why=str(silence))
             self._rest(chosen, min(REST_S_MAX, REST_S * 2 ** min(chosen.failures - 1, 16)))
             return None
         except Refused as refused:
@@ -182,8 +187,10 @@ class Source:
     def _gone(self, first: int) -> str:
         begins = ", ".join(f"{each.name} from block {each.whole_from}" for each in self._all)
         for each in self._all:
-            each.whole_from = 1  # asked anew next time: blocks come back from archives
+            # check again next time, since blocks can be restored from an archive
+            each.whole_from = 1
         return (
-            f"no node has block {first} with its transactions any more ({begins}). Stop one and put its archive back (`tallystick ledger"
-            f" prune --put-back`), name a node in `follow` that kept everything, or begin with a copy of other books' database"
+            f"no node still has block {first} with its transactions ({begins}). Stop a node "
+            "and restore its archive (`tallystick ledger prune --put-back`), add a node with "
+            "full history to `follow`, or start from a copy of another books database"
         )

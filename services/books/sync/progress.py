@@ -1,4 +1,6 @@
-"""How the follower is doing, as a row for whoever asks from another process: metrics, readiness, pages."""
+"""Stores the follower's progress, so that other processes can report it in metrics and health
+checks.
+"""
 
 from dataclasses import dataclass
 
@@ -16,28 +18,31 @@ _FOLLOWING = Table(
     Column("payments", Number, nullable=False),
     Column("agreed_height", Number),
 )
-"""One row, number 1."""
+"""Has a single row, with number 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """As of the last block that was written, or the last question that brought none. The lag in milliseconds is now less the time of the
-    books' last block, in blocks `node_height` less its height."""
+    """The follower's progress as of its last write or empty poll.
+
+    The lag in time is the age of the last indexed block. The lag in blocks is `node_height` minus
+    the indexed height.
+    """
 
     node: str
-    """Who is followed."""
+    """Name of the node being followed."""
     node_height: int
-    """Of its last block, as it said."""
+    """The latest height that the node reported."""
     answered_ms: int
-    """When it last answered."""
+    """Time of the node's last response."""
     payments: int
-    """Transactions that were ever written."""
+    """Total number of transactions indexed."""
     agreed_height: int | None
-    """Of the newest account proof that the books agreed with; None: none was compared yet."""
+    """Height of the latest successful balance reconciliation, or None if there has been none."""
 
 
 def progress(connection: Connection) -> Progress | None:
-    """None: nobody has followed yet."""
+    """Return the follower's progress, or None if it has never run."""
     if not inspect(connection).has_table(_FOLLOWING.name):
         return None
     columns = _FOLLOWING.c
@@ -49,7 +54,7 @@ def progress(connection: Connection) -> Progress | None:
 def note_progress(
     connection: Connection, node: str, node_height: int, now_ms: int, payments: int = 0
 ) -> None:
-    """Write it down; `payments` were written since the last call."""
+    """Record the follower's progress. `payments` is the number indexed since the last call."""
     columns = _FOLLOWING.c
     said = {"node": node, "node_height": node_height, "answered_ms": now_ms}
     changed = connection.execute(
@@ -60,5 +65,5 @@ def note_progress(
 
 
 def note_agreed(connection: Connection, height: int) -> None:
-    """An account proof of this height says what the books say."""
+    """Record that an indexed balance matched an account proof at this height."""
     connection.execute(update(_FOLLOWING).values(agreed_height=height))

@@ -1,7 +1,7 @@
-"""Gets proofs of those accounts that want them for their statements, twice a day each. Nodes prove the newest state only, so what is not asked for
-in time is never to be had again.
+"""Fetches a state proof twice a day for each account that has opted in to verifiable statements.
 
-Which accounts these are, and how proofs are kept, says `services.books.account_proofs`.
+Nodes can prove only the latest state, so a missed proof cannot be fetched later. `account_proofs`
+tracks the accounts and stores the proofs.
 """
 
 import asyncio
@@ -18,21 +18,21 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.sync.node_client import NoAnswer
 
 LOOK_S: Final = 60.0
-"""Between two looks at what is due: twelve hours may be a minute longer."""
+"""Interval between checks for due proofs. A proof may therefore be up to a minute late."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 class Records(Protocol):
-    """Whoever has proofs of accounts."""
+    """A source of verified account proofs."""
 
     async def record(self, account: bytes) -> ProvenRecord:
-        """Verified. May raise `NoAnswer`."""
+        """Return a verified proof of an account. Raises `NoAnswer` if no node provides one."""
         ...
 
 
 class ProofKeeping:
-    """Looks after all of them."""
+    """Periodically fetches and stores the account proofs that are due."""
 
     def __init__(
         self,
@@ -45,20 +45,22 @@ class ProofKeeping:
         self._now_ms = now_ms
 
     async def run(self) -> None:
-        """Keep proofs for ever. Of what fails, the next look hears again."""
+        """Collect proofs until cancelled. Failed accounts are retried in the next round."""
         while True:
             try:
                 await self.keep_due()
             except OperationalError as error:
-                log.warning("no account proofs were kept", why=str(error))
+                log.warning("could not store account proofs", why=str(error))
             await asyncio.sleep(LOOK_S)
 
     async def keep_due(self) -> None:
-        """Get every proof that is due now."""
+        """Fetch and store the proofs that are currently due."""
         for account in await self._database.read(due, self._now_ms()):
             try:
                 record = await self._records.record(account)
             except NoAnswer as silence:
-                log.warning("an account was not proven", account=account.hex(), why=str(silence))
+                log.warning(
+                    "could not fetch an account proof", account=account.hex(), why=str(silence)
+                )
                 continue
             await self._database.keep(keep_proof, record)

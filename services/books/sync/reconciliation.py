@@ -1,8 +1,9 @@
-"""Compares balances with the certified state, account by account, for as long as the books run.
+"""Continuously reconciles indexed balances with the certified state, a few accounts at a time.
 
-The books add up what payments say, and the members sign what accounts hold: if both fit, nothing was left out and nothing written twice. A
-node proves an account as of its last block, and the books answer as of that same block. Decided here: who is next, and when an account
-is an alarm. Not here: how a proof is checked (`tallystick.wallet.verification.response_checks`).
+The books service derives balances from payments, while validators sign the balances themselves. If
+the two match, no payment was missed or indexed twice. A node proves an account at its latest block,
+and the indexed balance is read at the same block. A mismatch raises an alert. The wallet's code
+verifies the proofs.
 """
 
 import asyncio
@@ -23,9 +24,11 @@ from tallystick.services.books.sync.progress import note_agreed
 from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_AT_ONCE: Final = 8
-"""Of one round: open alarms first, then accounts that were just paid from or to, then the next ones in order."""
+"""Accounts per round: those with open alerts first, then recently active ones, then the next in
+order.
+"""
 PAUSE_S: Final = 2.0
-"""Between two rounds: a node proves four accounts a second, which costs it a few milliseconds."""
+"""Pause between rounds. Proving four accounts a second costs a node a few milliseconds."""
 
 _EVERYTHING: Final = Viewer("the books", everything=True)
 
@@ -33,15 +36,15 @@ log = structlog.get_logger("tallystick.books")
 
 
 class Proofs(Protocol):
-    """Whoever has proofs of accounts."""
+    """A source of verified account balances."""
 
     async def account(self, account: bytes) -> Proven:
-        """Verified. May raise `NoAnswer`."""
+        """Return an account's verified balances. Raises `NoAnswer` if no node provides them."""
         ...
 
 
 class Comparing:
-    """Goes round all accounts."""
+    """Cycles through all accounts and compares their indexed balances with the certified state."""
 
     def __init__(
         self,
@@ -53,32 +56,32 @@ class Comparing:
         self._proofs = proofs
         self._now_ms = now_ms
         self._passed = 0
-        """The number of the last account that came in order."""
+        """Internal number of the last account checked in sequence."""
         self._paid = 0
-        """The last payment whose accounts were compared."""
+        """Position of the last payment whose accounts were checked."""
 
     async def run(self) -> None:
-        """Compare for ever."""
+        """Run reconciliation rounds until cancelled."""
         while True:
             try:
                 await self.round()
             except (NoAnswer, Refused, OperationalError, SQLAlchemyError, OSError) as error:
-                log.debug("no balances were compared", why=str(error))
+                log.debug("balance reconciliation skipped", why=str(error))
             await asyncio.sleep(PAUSE_S)
 
     async def round(self) -> None:
-        """Compare the next few accounts."""
+        """Reconcile the next batch of accounts."""
         agreed = [await self._compare(account) for account in await self._books.ask(self._next)]
         if any(agreed):
             await self._books.database.write(note_agreed, max(agreed))
 
     def _next(self, look: Look) -> list[bytes]:
-        """Whose turn it is."""
+        """Choose the accounts for the next round."""
         chosen = dict.fromkeys(map(bytes.fromhex, alarms_about(look.connection, AlarmKind.BALANCE)))
         chosen |= dict.fromkeys(self._just_paid(look))
         chosen = dict.fromkeys(
             list(chosen)[: ACCOUNTS_AT_ONCE - 2]
-        )  # the others come round as well
+        )  # reserve slots for the sequential pass
         accounts = look.tables.accounts.c
         in_order = look.connection.execute(
             select(accounts.number, accounts.account)
@@ -90,7 +93,7 @@ class Comparing:
         return list(chosen | dict.fromkeys(row.account for row in in_order))
 
     def _just_paid(self, look: Look) -> list[bytes]:
-        """Accounts of the newest payments that were not compared yet."""
+        """Return the accounts of the newest payments since the previous round."""
         payments, accounts = look.tables.payments.c, look.tables.accounts.c
         newest = look.connection.execute(
             select(payments.position, payments.payer, payments.payee)
@@ -106,7 +109,9 @@ class Comparing:
         return list(look.connection.scalars(select(accounts.account).where(*known)))
 
     async def _compare(self, account: bytes) -> int:
-        """The height at which it agreed; 0: it did not."""
+        """Reconcile one account and update its alert. Return the height at which it matched, or
+        0.
+        """
         proven = await self._proofs.account(account)
         await self._books.wait_for(proven.height)
         held = await self._books.ask(balances, _EVERYTHING, account, proven.height)
@@ -116,12 +121,14 @@ class Comparing:
         if ours == theirs:
             if about in await database.read(alarms_about, AlarmKind.BALANCE):
                 await database.write(end_alarm, AlarmKind.BALANCE, about, now_ms)
-                log.info("an account's balance fits again", account=about)
+                log.info("account balance matches the certified state again", account=about)
             return proven.height
         code = min(code for code in ours | theirs if ours.get(code) != theirs.get(code))
         sentence = (
-            f"account {about} holds {theirs.get(code, 0)} {code} (minor units) by the certified state after block {proven.height}, and"
-            f" {ours.get(code, 0)} in these books. `tallystick books rebuild` makes the tables anew from the certified records"
+            f"account {about} has {theirs.get(code, 0)} {code} (minor units) in the certified "
+            f"state after block {proven.height}, but {ours.get(code, 0)} in the books "
+            "database. Run `tallystick books rebuild` to rebuild the tables from the stored "
+            "blocks"
         )
         alarm = AlarmKind.BALANCE, about, proven.height, sentence, now_ms
         if await database.write(raise_alarm, *alarm):

@@ -1,1 +1,1 @@
-"""Webhooks: payments told to addresses that the operator has allowed, signed, and sent again until they arrive."""
+"""Webhooks: delivers signed payment events to allowlisted hosts, with retries."""

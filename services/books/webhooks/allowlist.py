@@ -1,7 +1,7 @@
-"""Where webhooks may go: hosts that the operator has named in books.toml, and never this machine's own network by accident.
+"""Checks webhook URLs against the allowlist in books.toml, and blocks unlisted private addresses.
 
-A name is resolved and judged at every attempt, and the connection goes to the very address that was judged, so a name that changes in
-between leads nowhere else.
+The host name is resolved and checked on every attempt, and the connection goes to the address that
+was checked. This prevents DNS rebinding.
 """
 
 import asyncio
@@ -22,59 +22,73 @@ HTTPS_PORT: Final = 443
 _HOST = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
-"""(host, port) → its addresses."""
+"""Resolves (host, port) to IP addresses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a webhook goes."""
+    """The host and port of a webhook's URL."""
 
     host: str
     port: int
 
 
 def target_of(url: str, allowed: Sequence[str]) -> Target:
-    """The target of a URL, or `Refused(BAD_FIELD)` with what is wrong with it. `allowed`: `HOST` or `HOST:PORT` each."""
+    """Validate a webhook URL against the allowlist and return its host and port.
+
+    Each item of `allowed` is `HOST` or `HOST:PORT`. Raises `Refused(BAD_FIELD)` if the URL is
+    invalid or not allowed.
+    """
     try:
         parts = urlsplit(url)
         host, port = (parts.hostname or "").rstrip("."), parts.port or HTTPS_PORT
     except ValueError:
-        raise _refused("the webhook's address is not a URL") from None
+        raise _refused("the webhook URL is not a valid URL") from None
     if parts.scheme != "https" or parts.username or parts.password or parts.fragment:
-        raise _refused("a webhook goes to https://HOST/…, without a password in the address")
+        raise _refused(
+            "the webhook URL must start with https:// and must not contain credentials or a "
+            "fragment"
+        )
     if len(url) > URL_MAX or not url.isascii() or not url.isprintable() or " " in url:
-        raise _refused(f"a webhook's address has at most {URL_MAX} plain characters")
+        raise _refused(
+            f"the webhook URL must be at most {URL_MAX} printable ASCII characters, without spaces"
+        )
     if not (_HOST.fullmatch(host) or _literal(host)):
-        raise _refused(f"{host!r} is not a host's name")
+        raise _refused(f"{host!r} is not a valid host name")
     if not {host, _joined(host, port)} & {each.strip().lower() for each in allowed}:
         raise _refused(
-            f"webhooks may not go to {_joined(host, port)}: the operator names it under `subscriptions` in books.toml"
+            f"webhooks to {_joined(host, port)} are not allowed; ask the operator to add it to "
+            "`webhooks` in books.toml"
         )
     return Target(host, port)
 
 
 async def addresses_of(target: Target, allowed: Sequence[str], resolve: Resolve) -> Sequence[str]:
-    """The addresses to connect to, all judged. `Refused` if one is of a private network that nobody has named by its number."""
+    """Resolve a webhook's host and return the IP addresses to connect to.
+
+    Raises `Refused` if any of them is a non-public address that is not itself on the allowlist.
+    """
     found = [target.host] if _literal(target.host) else await resolve(target.host, target.port)
     for address in found:
         number = ipaddress.ip_address(address)
         number = getattr(number, "ipv4_mapped", None) or number
         if not number.is_global and not {str(number), address} & _numbers(allowed):
             raise _refused(
-                f"{target.host} is at {address}, which is not a public address: to allow it, name that number under `subscriptions`, too"
+                f"{target.host} resolves to {address}, which is not a public address; to allow "
+                "it, also add that IP address to `webhooks`"
             )
     return found
 
 
 async def resolved(host: str, port: int) -> Sequence[str]:
-    """What the system's resolver says; `OSError` if nothing."""
+    """Resolve a host with the system resolver. Raises `OSError` on failure."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(each[4][0]) for each in found))
 
 
 def _numbers(allowed: Sequence[str]) -> set[str]:
-    """The addresses among what is allowed, with or without a port."""
+    """Return the IP addresses on the allowlist, without ports."""
     found = set()
     for each in allowed:
         text = each.strip()

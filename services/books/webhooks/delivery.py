@@ -1,6 +1,7 @@
-"""One attempt to tell one event to one address: whether it arrived, and if not, why.
+"""Makes a single attempt to deliver a webhook event, and reports the result.
 
-A redirect is not followed, nothing is taken from the environment, and no more than a little of the answer is read. Not here: when it is tried again (`subscriptions`).
+Redirects are not followed, proxy settings in the environment are ignored, and only the start of the
+response is read. Retries are scheduled in another module.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from tallystick.services.books.webhooks.signatures import headers
 from tallystick.services.books.webhooks.subscriptions import Webhook
 
 TRUST: ssl.SSLContext | bool = True
-"""The system's authorities."""
+"""Default TLS verification setting. True uses the system's certificate authorities."""
 ATTEMPT_S: Final = 15.0
 ANSWER_BYTES_MAX: Final = 16 * 1024
 RETRY_AFTER_S_MAX: Final = 86_400
@@ -44,7 +45,7 @@ class Attempt:
     why: str = ""
     """Why the event was not delivered; empty if it was."""
     is_gone: bool = False
-    """The receiver answered 410 Gone: it wants no more events."""
+    """Whether the receiver responded with 410 Gone, which disables the webhook."""
     retry_after_s: int = 0
     """The pause that the receiver requested with `Retry-After`."""
 
@@ -64,7 +65,9 @@ def retry_after_s(header: str, now_s: float) -> int:
 
 
 class _Judged(AbstractResolver):
-    """Gives the one host that was judged its addresses, and no other any."""
+    """DNS resolver that checks a webhook's host against the allowlist and returns only approved
+    addresses.
+    """
 
     def __init__(self, allowed: Sequence[str], resolve: Resolve) -> None:
         self._allowed = allowed
@@ -90,7 +93,7 @@ class _Judged(AbstractResolver):
 
 
 class Sending:
-    """The connections by which webhooks leave."""
+    """The HTTP client that delivers webhook events."""
 
     def __init__(
         self,
@@ -98,7 +101,9 @@ class Sending:
         resolve: Resolve = resolved,
         trust: ssl.SSLContext | None = None,
     ) -> None:
-        """`trust`: whose certificates are believed; None: those of `TRUST`."""
+        """Create the client. `trust` verifies receivers' TLS certificates, and defaults to
+        `TRUST`.
+        """
         self._allowed = allowed
         connector = aiohttp.TCPConnector(
             resolver=_Judged(allowed, resolve),
@@ -118,7 +123,8 @@ class Sending:
         try:
             target = target_of(webhook.url, self._allowed)
             if ":" in target.host or target.host.replace(".", "").isdigit():
-                await addresses_of(target, self._allowed, resolved)  # a number asks no resolver
+                # IP literals bypass the resolver, so check them here
+                await addresses_of(target, self._allowed, resolved)
             made = headers(event_id, int(time.time()), body, webhook.secrets)
             async with self._session.post(
                 webhook.url,
@@ -130,14 +136,14 @@ class Sending:
                 if 200 <= response.status < 300:
                     return Attempt()
                 return Attempt(
-                    f"it answered {response.status}",
+                    f"the receiver returned HTTP {response.status}",
                     response.status == HTTPStatus.GONE,
                     retry_after_s(response.headers.get("Retry-After", ""), time.time()),
                 )
         except Refused as refused:
             return Attempt(refused.detail)
         except TimeoutError:
-            return Attempt(f"no answer within {ATTEMPT_S:.0f} seconds")
+            return Attempt(f"no response within {ATTEMPT_S:.0f} seconds")
         except (aiohttp.ClientError, OSError) as error:
             return Attempt(f"{type(error).__name__}: {error}")
 

@@ -1,6 +1,8 @@
-"""Signatures on webhooks, as Standard Webhooks 1.0 has them: whoever gets one checks it with any library of that standard.
+"""Signs webhook requests according to Standard Webhooks 1.0, so that any library for it can verify
+them.
 
-HMAC-SHA256 over `id.timestamp.body`. While a secret changes, both sign, so the receiver may change over when he likes.
+The signature is an HMAC-SHA256 of `id.timestamp.body`. During secret rotation both secrets sign, so
+the receiver can switch at any time.
 """
 
 import secrets
@@ -14,12 +16,14 @@ PREFIX: Final = "whsec_"
 
 
 def new_secret() -> str:
-    """32 random bytes in the form that receivers' libraries take."""
+    """Generate a 32-byte signing secret in the Standard Webhooks format."""
     return PREFIX + b64encode(secrets.token_bytes(32)).decode()
 
 
 def headers(event_id: str, now_s: int, body: bytes, keys: Iterable[str]) -> dict[str, str]:
-    """The three headers of one attempt; `keys` are secrets as `new_secret` makes them."""
+    """Return the id, timestamp and signature headers for one delivery, signed with each secret in
+    `keys`.
+    """
     signed = f"{event_id}.{now_s}.".encode() + body
     signatures = [
         "v1," + b64encode(digest(b64decode(key.removeprefix(PREFIX)), signed, sha256)).decode()

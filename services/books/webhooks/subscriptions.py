@@ -1,6 +1,6 @@
-"""Webhooks in the database: who is told of what, how far they have been told, what has not arrived and when it is tried again.
+"""Stores webhook subscriptions, their delivery cursors and their retry queues.
 
-Not here: who looks for what is due (`worker`), one attempt (`delivery`).
+The worker that processes them and the HTTP client are in other modules.
 """
 
 import json
@@ -20,12 +20,15 @@ from tallystick.services.books.webhooks.signatures import new_secret
 from tallystick.services.personal_data.vault import Vault
 
 EACH_MAX: Final = 16
-"""Webhooks of one principal."""
+"""Maximum number of webhooks per principal."""
 WAITING_MAX: Final = 1_000
-"""Events of one webhook that wait to be sent again; beyond that it gets no new ones until some have arrived."""
+"""Maximum number of events awaiting retry per webhook. New events are held back at this limit."""
 PAUSES_S: Final = (5, 60, 300, *(1_800,) * 144)
-"""Before the second attempt, the third and so on: three days in all. Then a person has to ask for it. None is longer than half an hour, since
-a receiver that was down for long gets nothing until the next attempt: new events wait as well once there are `WAITING_MAX`."""
+"""Delay before each retry, three days in total. After that, the owner must request a resend.
+
+No delay exceeds 30 minutes, because a receiver that recovers from a long outage gets nothing until
+the next retry once `WAITING_MAX` events are queued.
+"""
 
 ACTIVE: Final = "active"
 PAUSED: Final = "paused"
@@ -36,12 +39,12 @@ DISABLED: Final = "disabled"
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """One of them."""
+    """A webhook subscription, with its owner, signing secrets and delivery state."""
 
     number: int
     url: str
     secrets: tuple[str, ...]
-    """The present one first; all sign."""
+    """The signing secrets, current one first. Every request is signed with all of them."""
     viewer: Viewer
     account: bytes | None
     position: int
@@ -52,13 +55,13 @@ class Webhook:
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """An event that has not arrived."""
+    """A webhook event that has not been delivered yet."""
 
     position: int
     side: int
     attempts: int
     next_ms: int | None
-    """None: given up."""
+    """Time of the next attempt, or None if retries have stopped."""
     why: str
 
 
@@ -71,10 +74,16 @@ def add(
     position: int,
     now_ms: int,
 ) -> Webhook:
-    """A new one that is told of what comes after `position`. `Refused(QUOTA_SPENT)` if its maker has too many."""
+    """Create a webhook for the events after `position`.
+
+    Raises `Refused(QUOTA_SPENT)` if the viewer already has the maximum number of webhooks.
+    """
     own = connection.execute(select(func.count()).where(_made_by(vault, viewer))).scalar_one()
     if own >= EACH_MAX:
-        raise Refused(RejectReason.QUOTA_SPENT, f"at most {EACH_MAX} webhooks: remove one first")
+        raise Refused(
+            RejectReason.QUOTA_SPENT,
+            f"you already have the maximum of {EACH_MAX} webhooks; remove one first",
+        )
     secret = new_secret()
     row = {
         "url": url,
@@ -91,7 +100,7 @@ def add(
 
 
 def of(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
-    """Those that this principal has made, with how much waits for each."""
+    """Return the viewer's webhooks, each with its counts of pending and abandoned events."""
     rows = connection.execute(
         select(WEBHOOKS).where(_made_by(vault, viewer)).order_by(WEBHOOKS.c.number)
     ).all()
@@ -109,22 +118,24 @@ def of(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
 
 
 def one(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
-    """One of this principal's, or `Refused(NOT_FOUND)`."""
+    """Return one of the viewer's webhooks. Raises `Refused(NOT_FOUND)` if there is no such
+    webhook.
+    """
     for webhook in of(connection, vault, viewer):
         if webhook.number == number:
             return webhook
-    raise Refused(RejectReason.NOT_FOUND, "You have no webhook of this number.")
+    raise Refused(RejectReason.NOT_FOUND, "You have no webhook with this number.")
 
 
 def remove(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> None:
-    """End it, and what waits for it."""
+    """Delete one of the viewer's webhooks and its undelivered events."""
     one(connection, vault, viewer, number)
     connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook == number))
     connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number == number))
 
 
 def change_secret(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
-    """Sign with a new secret from now on, and with the present one as well until the next change."""
+    """Rotate a webhook's signing secret. The previous secret also signs until the next rotation."""
     present = one(connection, vault, viewer, number)
     secrets = new_secret(), present.secrets[0]
     values = sealed_columns(vault, written_viewer(viewer), secrets)
@@ -167,11 +178,11 @@ def send_again(
     return connection.execute(statement.values(next_ms=now_ms, attempts=0)).rowcount
 
 
-# -- for whoever sends -------------------------------------------------------------------------------------------------
+# -- used by the delivery worker --
 
 
 def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> list[Webhook]:
-    """Webhooks that nobody cares for, taken until then."""
+    """Lease all webhooks that no server currently holds until `until_ms`, and return them."""
     free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
     taken = connection.execute(
         update(WEBHOOKS).where(free).values(state=ACTIVE, held_ms=until_ms).returning(*WEBHOOKS.c)
@@ -180,13 +191,13 @@ def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> li
 
 
 def let_go(connection: Connection, number: int) -> None:
-    """Another server may care for it at once."""
+    """Release the lease on a webhook, so that another server can take it immediately."""
     active = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
     connection.execute(active.values(held_ms=0))
 
 
 def pause(connection: Connection, number: int, until_ms: int) -> None:
-    """Send neither retries nor new events before this time."""
+    """Pause a webhook, so that neither retries nor new events are sent before `until_ms`."""
     webhook = update(WEBHOOKS).where(WEBHOOKS.c.number == number)
     connection.execute(webhook.values(state=PAUSED, held_ms=until_ms))
     early = update(DELIVERIES).where(
@@ -203,7 +214,7 @@ def disable(connection: Connection, number: int) -> None:
 
 
 def due(connection: Connection, number: int, now_ms: int, most: int) -> list[Delivery]:
-    """What is to be sent again now."""
+    """Return up to `most` of a webhook's events that are due for a retry."""
     rows = connection.execute(
         select(DELIVERIES)
         .where(DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms <= now_ms)
@@ -214,13 +225,13 @@ def due(connection: Connection, number: int, now_ms: int, most: int) -> list[Del
 
 
 def given_up(connection: Connection) -> int:
-    """How many events of all webhooks nobody tries to send any more."""
+    """Return the number of events, across all webhooks, whose retries have stopped."""
     lost = select(func.count()).where(DELIVERIES.c.next_ms.is_(None))
     return connection.execute(lost).scalar_one()
 
 
 def has_room(connection: Connection, number: int) -> bool:
-    """Whether new events may be sent: not too many wait already."""
+    """Return whether a webhook's retry queue is short enough for new events to be sent."""
     waiting = select(func.count()).where(
         DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms.is_not(None)
     )
@@ -235,7 +246,10 @@ def told(
     failed: Sequence[Delivery],
     now_ms: int,
 ) -> None:
-    """Keep how a round went. `position`: up to where new events have been sent, None for a round of old ones."""
+    """Record the results of a batch of deliveries, and schedule retries for the failures.
+
+    `position` is the webhook's new cursor, or None for a batch of retries.
+    """
     for each in (*arrived, *failed):
         connection.execute(
             delete(DELIVERIES).where(
@@ -246,7 +260,7 @@ def told(
         )
     exists = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == number)
     if connection.execute(exists).first() is None:
-        return  # removed meanwhile
+        return  # the webhook was deleted in the meantime
     rows = [
         {
             "webhook": number,
@@ -284,7 +298,11 @@ def _next_ms(attempts: int, now_ms: int) -> int | None:
 
 
 def sealed_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
-    """The columns `people` and `sealed` of whoever made a webhook, written as `written_viewer` does. A customer's go with him."""
+    """Encrypt a webhook's owner and secrets, and return the `people` and `sealed` columns.
+
+    `viewer` is serialized by `written_viewer`. A customer's webhooks use that customer's key, so
+    they are erased with the customer.
+    """
     accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
     people = holders(vault, accounts) or [vault.person(HOUSE)]
     sealed = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK)
@@ -296,7 +314,7 @@ def _made_by(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
 
 
 def written_viewer(viewer: Viewer) -> str:
-    """One text for each viewer."""
+    """Serialize a viewer as canonical JSON."""
     return json.dumps(
         [
             viewer.name,
@@ -308,7 +326,7 @@ def written_viewer(viewer: Viewer) -> str:
 
 
 def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
-    """Without those whose makers have been erased."""
+    """Decrypt webhook rows, skipping those whose owners have been erased."""
     opened = vault.open_many((people_in(row.people), row.sealed, WEBHOOK) for row in rows)
     return [_webhook(row, said) for row, said in zip(rows, opened, strict=True) if said is not None]
 

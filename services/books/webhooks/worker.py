@@ -1,7 +1,8 @@
-"""Tells every webhook what has happened since it was told last, and again what has not arrived.
+"""The background worker that sends new events to each webhook and retries failed deliveries.
 
-At least once, in no promised order: an event's id follows from its ledger position, so receivers can deduplicate on
-it. Of several servers one cares for a webhook at a time; if it dies, another takes over when its time has run out.
+Delivery is at least once and unordered. An event's id is derived from its ledger position, so
+receivers can deduplicate. Only one server holds a webhook's lease at a time. If it dies, another
+takes over when the lease expires.
 """
 
 import asyncio
@@ -22,20 +23,20 @@ from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
 from tallystick.services.personal_data.vault import Vault
 
 HELD_S: Final = 60.0
-"""A server that takes a webhook has it for this long. It gives it back after half of that; only one that has died does not."""
+"""Duration of a webhook lease. A running server releases it after half of this time."""
 LOOK_S: Final = 0.5
-"""Between two looks when there was nothing to tell."""
+"""Polling interval when there is nothing to send."""
 REST_S: Final = 5.0
-"""Before the books are asked again when they cannot say what has happened: another release makes them anew, or a replica lags."""
+"""Retry delay when events cannot be read, for example during a rebuild or while a replica lags."""
 TOGETHER: Final = 32
-"""Events on their way to one address."""
+"""Maximum number of concurrent deliveries per webhook."""
 
 log = structlog.get_logger("webhooks")
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """What is told: its place, which side of the payment, and the JSON."""
+    """A webhook event: its ledger position, the side of the payment, and the JSON body."""
 
     position: int
     side: int
@@ -43,15 +44,20 @@ class Event:
 
 
 class Events(Protocol):
-    """Where events come from."""
+    """A source of webhook events."""
 
     async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
-        """The next events for this webhook, at most `most`, and the position up to which there are no others. `Refused` while the books
-        cannot tell; so does `at`."""
+        """Return up to `most` new events for a webhook, and the position up to which the list is
+        complete.
+
+        Like `at`, it raises `Refused` while the books service cannot provide events.
+        """
         ...
 
     async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
-        """The event at a place, to send it again. None if the webhook's owner may no longer see it."""
+        """Return the event at a position for a retry, or None if the webhook's owner may no longer
+        see it.
+        """
         ...
 
 
@@ -60,7 +66,7 @@ class _Suspended(Exception):
 
 
 class Worker:
-    """Sends events in the background for as long as the server runs."""
+    """Delivers webhook events in the background while the server runs."""
 
     def __init__(
         self,
@@ -84,7 +90,7 @@ class Worker:
         self._looking = in_background(self._look(), "webhooks")
 
     async def stop(self) -> None:
-        """Stop sending, and give all webhooks back so that another server may go on at once."""
+        """Stop sending and release all leases, so that another server can take over immediately."""
         tasks = [*self._caring.values(), *([self._looking] if self._looking else [])]
         for task in tasks:
             task.cancel()
@@ -105,11 +111,11 @@ class Worker:
                         self._care(webhook), f"webhook {webhook.number}"
                     )
             except OperationalError as error:
-                log.warning("webhooks wait for the database", why=str(error))
+                log.warning("webhook delivery is waiting for the database", why=str(error))
             await asyncio.sleep(LOOK_S)
 
     async def _care(self, webhook: Webhook) -> None:
-        """Send one webhook's events for half of `HELD_S`, then give it back so that any server may take it."""
+        """Deliver one webhook's events for half of `HELD_S`, then release its lease."""
         end = time.monotonic() + HELD_S / 2
         try:
             while time.monotonic() < end:
@@ -117,7 +123,9 @@ class Worker:
                     again = await self._tell_again(webhook)
                     position = await self._tell_new(webhook)
                 except Refused as refused:
-                    log.warning("a webhook waits", webhook=webhook.number, why=refused.detail)
+                    log.warning(
+                        "webhook delivery delayed", webhook=webhook.number, why=refused.detail
+                    )
                     await asyncio.sleep(self._rest_s)
                     continue
                 if not again and position == webhook.position:
@@ -127,12 +135,15 @@ class Worker:
         except _Suspended as suspended:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
         except OperationalError as error:
-            log.warning("a webhook waits", webhook=webhook.number, why=str(error))
-        if self._caring.get(webhook.number) is asyncio.current_task():  # not taken again meanwhile
+            log.warning("webhook delivery delayed", webhook=webhook.number, why=str(error))
+        # unless it has been leased again
+        if self._caring.get(webhook.number) is asyncio.current_task():
             del self._caring[webhook.number]
 
     async def _tell_new(self, webhook: Webhook) -> int:
-        """Send the next new events. Returns the position up to which all have been sent or kept for another try."""
+        """Send the next batch of new events. Return the position up to which all were sent or
+        queued for retry.
+        """
         if not await self._database.read(subscriptions.has_room, webhook.number):
             return webhook.position
         events, position = await self._events.after(webhook, TOGETHER)
@@ -142,7 +153,7 @@ class Worker:
         return position
 
     async def _tell_again(self, webhook: Webhook) -> bool:
-        """Send again what is due. Returns False if nothing was."""
+        """Retry the deliveries that are due. Return False if there were none."""
         due = await self._database.read(subscriptions.due, webhook.number, self._now_ms(), TOGETHER)
         pairs = [(each, await self._events.at(webhook, each.position, each.side)) for each in due]
         if pairs:
@@ -164,7 +175,12 @@ class Worker:
         done = [replace(pair[0], why=each.why) for pair, each in zip(pairs, attempts, strict=True)]
         arrived, failed = [x for x in done if not x.why], [x for x in done if x.why]
         if failed:
-            log.info("not arrived", webhook=webhook.number, events=len(failed), why=failed[0].why)
+            log.info(
+                "webhook delivery failed",
+                webhook=webhook.number,
+                events=len(failed),
+                why=failed[0].why,
+            )
         is_gone = any(each.is_gone for each in attempts)
         pause_s = max((each.retry_after_s for each in attempts), default=0)
         now_ms = self._now_ms()

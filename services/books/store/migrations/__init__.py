@@ -1,1 +1,1 @@
-"""Read by Alembic."""
+"""Alembic migrations for the store."""

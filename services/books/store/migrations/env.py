@@ -1,4 +1,6 @@
-"""Alembic runs this: the migrations go through the connection that `migrating.migrate` was given, in its transaction."""
+"""Alembic environment script. Runs migrations in the transaction of the connection passed to
+`migrate`.
+"""
 
 from alembic import context
 

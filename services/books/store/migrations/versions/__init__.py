@@ -1,1 +1,1 @@
-"""One file for each change, the oldest first. What stands in a release is never edited."""
+"""One module per schema change. A released migration must never be edited."""

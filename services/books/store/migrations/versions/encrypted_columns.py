@@ -1,4 +1,4 @@
-"""References, notes and webhooks go over into sealed columns, and their plain tables away."""
+"""Move references, notes and webhooks into encrypted columns, and drop the plaintext tables."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -16,7 +16,7 @@ revision = "4"
 down_revision = "3"
 
 TOGETHER = 5_000
-"""Rows in one step."""
+"""Number of rows per batch."""
 _NUMBER = sa.BigInteger().with_variant(sa.Integer, "sqlite")
 
 
@@ -73,7 +73,7 @@ Rows = Sequence[dict[str, Any]]
 def _seal_all(
     vault: Vault | None, table: str, key: Sequence[str], sealed: Callable[[Vault, Rows], None]
 ) -> None:
-    """Copy a plain table into the new one, its rows changed by `sealed`."""
+    """Copy a plaintext table into its replacement, encrypting each batch of rows with `sealed`."""
     connection = op.get_bind()
     plain = sa.Table(f"plain_{table}", sa.MetaData(), autoload_with=connection)
     into = sa.Table(table, sa.MetaData(), autoload_with=connection)
@@ -87,7 +87,10 @@ def _seal_all(
         if not rows:
             break
         if vault is None:
-            raise OperationalError("what people have added needs the keys of people to be opened")
+            raise OperationalError(
+                "cannot encrypt the existing references, notes and webhooks: the key database is "
+                "not open"
+            )
         if not after:
             bind(connection, vault)
         after = [rows[-1][name] for name in key]

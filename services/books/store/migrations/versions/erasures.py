@@ -1,4 +1,4 @@
-"""Adds the store's erasure log, and keeps webhook addresses out of PostgreSQL's statistics."""
+"""Add the store's erasure log, and exclude webhook URLs from PostgreSQL's statistics."""
 
 import sqlalchemy as sa
 from alembic import op

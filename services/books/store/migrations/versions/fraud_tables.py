@@ -1,4 +1,4 @@
-"""What the fraud service has seen, and what people say of it."""
+"""Add the tables for fraud alerts, dispositions and the fraud service's state."""
 
 import sqlalchemy as sa
 from alembic import op

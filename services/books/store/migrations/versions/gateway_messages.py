@@ -1,4 +1,4 @@
-"""ISO 20022 messages that the bank's hub has taken, and their answers."""
+"""Add the tables for messages received by the ISO 20022 gateway, and for its responses."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -39,6 +39,6 @@ def upgrade() -> None:
 
 
 def _index(name: str, table: str, column: str, where: str) -> None:
-    """An index over few of the rows."""
+    """Create a partial index."""
     condition = sa.text(where)
     op.create_index(name, table, [column], sqlite_where=condition, postgresql_where=condition)

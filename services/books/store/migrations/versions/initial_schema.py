@@ -1,4 +1,4 @@
-"""References, notes and webhooks: the first form."""
+"""Create the initial tables for references, notes and webhooks."""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,6 @@
-"""Messages that the hubs of two banks share, and other hubs' cards."""
+"""Add the tables for messages exchanged between two banks' gateways, and for gateway
+descriptors.
+"""
 
 import sqlalchemy as sa
 from alembic import op

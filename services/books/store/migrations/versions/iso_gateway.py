@@ -1,4 +1,4 @@
-"""The gateway that a store belongs to. The first gateway that starts fills the table."""
+"""Add the table that records which gateway owns the store. The first gateway to start fills it."""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,4 @@
-"""The directory of payees."""
+"""Add the tables of the payee directory."""
 
 import sqlalchemy as sa
 from alembic import op

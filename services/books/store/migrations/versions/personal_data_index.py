@@ -1,4 +1,4 @@
-"""Which records are about whom, and which keys belong to this store."""
+"""Add the tables that link records to data subjects and pair the store with its key database."""
 
 import sqlalchemy as sa
 from alembic import op

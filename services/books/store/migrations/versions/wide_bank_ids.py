@@ -1,4 +1,4 @@
-"""Notes of banks whose number is above 2³¹, which PostgreSQL's usual integers do not hold. SQLite's do."""
+"""Widen `notes.owner` to 64 bits in PostgreSQL, for bank ids above 2³¹. SQLite needs no change."""
 
 import sqlalchemy as sa
 from alembic import op
