@@ -193,11 +193,11 @@ async def test_what_an_operator_must_change_is_said_at_the_start(
     other = SqliteDatabase(tmp_path / "other.sqlite")
     await other.write(begin_books, town_genesis())
     for wrong, sentence in (
-        (replace(config, token=tmp_path / "empty"), "holds no token"),
+        (replace(config, token=tmp_path / "empty"), "does not contain a token"),
         (replace(config, token=tmp_path / "none"), "cannot read the token"),
-        (replace(config, follow=("bank-x",)), "follow names bank-x"),
+        (replace(config, follow=("bank-x",)), "unknown nodes in `follow`: bank-x"),
         (replace(config, network=tmp_path / "none"), "No such file"),
-        (config, "the books of another network"),
+        (config, "belongs to another network"),
     ):
         with pytest.raises(OperationalError, match=sentence):
             await follow(wrong, other, stop)

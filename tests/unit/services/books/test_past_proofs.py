@@ -22,7 +22,7 @@ async def test_a_past_time_is_proven_by_executing_its_blocks_again(database: Dat
     town, account = kept().town, kept().alice.account
     books = await filled_books(database, town)
     last = len(town.blocks) - 2
-    with pytest.raises(Refused, match="no proofs of this account yet"):
+    with pytest.raises(Refused, match="No proofs are stored for this account yet"):
         await prove(books, BANK, account, 5, last)
     await database.keep(add_wish, account, 5, last)
     told: list[tuple[int, int]] = []
@@ -62,11 +62,11 @@ async def test_blocks_that_execute_differently_here_prove_nothing(
     monkeypatch.setattr(
         "tallystick.services.books.historical_proofs.replay.link_of", lambda *_: b"another"
     )
-    with pytest.raises(OperationalError, match="executes block 1 differently"):
+    with pytest.raises(OperationalError, match="block 1 with this release does not reproduce"):
         await make_proofs(database, town.genesis)
     failed = await database.read(wish_for, alice.account, 1, 2)
     assert failed is not None
-    assert "executes block 1 differently" in failed.why
+    assert "block 1 with this release does not reproduce" in failed.why
     said = [await database.keep(add_wish, alice.account, 1, 2) for _ in range(2)]
     assert [each.is_open for each in said] == [False, True], "it is told once, then tried again"
 
@@ -78,5 +78,5 @@ async def test_wishes_at_once_are_bounded(
     monkeypatch.setattr(jobs, "OPEN_MAX", 2)
     for last in (5, 6, 5):  # the same one counts once
         await database.keep(add_wish, b"\x01" * 20, 2, last)
-    with pytest.raises(Refused, match="are being made already"):
+    with pytest.raises(Refused, match="are already being generated"):
         await database.keep(add_wish, b"\x01" * 20, 2, 7)

@@ -147,7 +147,7 @@ async def test_the_officer_splits_off_an_account_whose_owner_is_in_no_directory(
         await person_separation.separate(office.books, KINDS, person, {account_mark(office.max)})
 
     await office.enter(ANNA, HERS, office.max)
-    with pytest.raises(OperationalError, match="still joins"):
+    with pytest.raises(OperationalError, match="still links"):
         await split_off()
     await office.enter(ANNA, HERS, office.anna)
     await split_off()

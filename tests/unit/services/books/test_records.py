@@ -52,9 +52,9 @@ async def test_blocks_come_back_as_they_were_from_any_height_on(tmp_path: Path) 
         found += blocks
     assert found == town.blocks
     assert await database.read(blocks_from, 30) == tuple(town.blocks[29:64])
-    with pytest.raises(Refused, match="no transaction 9"):
+    with pytest.raises(Refused, match="no transaction at index 9"):
         await database.read(receipt_at, Place(5, 9))
-    with pytest.raises(Refused, match="do not hold block 999"):
+    with pytest.raises(Refused, match="does not have block 999"):
         await database.read(receipt_at, Place(999, 0))
     await database.close()
 

@@ -66,5 +66,5 @@ def test_findings_that_the_outcomes_do_not_commit_to_are_refused() -> None:
         blocks = (*run.blocks[: place.height - 1], replace(block, findings=findings))
         false = msgspec.msgpack.encode(replace(run, blocks=blocks))
         checker = Checker(town.genesis, 0, town.blocks[0].header.parent_link)
-        with pytest.raises(Refused, match="not those that its outcomes commit to"):
+        with pytest.raises(Refused, match="do not match the commitments in its outcomes"):
             checker.take(false)

@@ -69,7 +69,10 @@ async def test_who_may_not_have_one_and_when_there_is_none(
     assert (await refused(prove(books, BANK, account, 5, last)))[0] is RejectReason.OVERSIZED
     bob = kept().bob.account
     none = await refused(prove(books, stranger, bob, 5, 6))
-    assert (none[0], "no proofs of this account yet" in none[1]) == (RejectReason.NOT_FOUND, True)
+    assert (none[0], "No proofs are stored for this account yet" in none[1]) == (
+        RejectReason.NOT_FOUND,
+        True,
+    )
 
 
 async def test_a_gap_of_more_than_a_day_is_named(database: Database) -> None:

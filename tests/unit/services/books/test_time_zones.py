@@ -29,12 +29,12 @@ def test_utc_needs_no_files(bare: None) -> None:
 
 
 def test_another_zone_says_what_is_missing(bare: None) -> None:
-    with pytest.raises(ValueError, match="install Debian's package tzdata"):
+    with pytest.raises(ValueError, match="install the tzdata package"):
         zone_of("Europe/Zurich")
 
 
 def test_a_mistyped_zone_is_named() -> None:
     assert zone_of("Europe/Zurich").key == "Europe/Zurich"
     for wrong in ("Europe/Zuerich", "../etc/passwd", ""):
-        with pytest.raises(ValueError, match="does not know"):
+        with pytest.raises(ValueError, match="not a known time zone"):
             zone_of(wrong)

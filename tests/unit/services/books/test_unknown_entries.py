@@ -136,7 +136,7 @@ async def test_webhooks_continue(later: Scene) -> None:
 async def test_a_search_shows_it_as_unknown(later: Scene) -> None:
     document = payment_document(await later.books.ask(payment, SUPERVISOR, later.place))
     assert schemas.Payment.model_validate_json(json.dumps(document)).status == "unknown"
-    assert "Do not pay again" in document["advice"]
+    assert "Do not send the payment again" in document["advice"]
 
 
 async def test_statements_continue(later: Scene) -> None:

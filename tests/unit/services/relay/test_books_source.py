@@ -20,7 +20,7 @@ EVERYTHING = EventFilter(None, for_bank=True)
 async def test_a_file_that_is_not_there_is_waited_for_and_not_made(tmp_path: Path) -> None:
     file = tmp_path / "books.sqlite"
     database = open_database(f"sqlite:///{file}")
-    with pytest.raises(OperationalError, match="the books have not begun"):
+    with pytest.raises(OperationalError, match="has not been initialized"):
         await BooksSource(database, town_genesis(), EVERYTHING).after(Place(0, 0), 10)
     assert not file.exists()
     await database.close()
@@ -30,7 +30,7 @@ async def test_it_goes_on_once_the_books_have_begun(database: Database) -> None:
     town = everyday().town
     source = BooksSource(database, town.genesis, EVERYTHING)
     await database.write(lambda connection: None)
-    with pytest.raises(OperationalError, match="the books have not begun"):
+    with pytest.raises(OperationalError, match="has not been initialized"):
         await source.after(Place(0, 0), 10)
     await filled_books(database, town)
     assert (await source.after(Place(0, 0), 1_000)).events

@@ -116,7 +116,7 @@ async def test_books_that_start_before_their_database_wait_for_it(server: Server
         waiting = asyncio.create_task(write_once_up(database, sql, "select 1"))
         while not told and not waiting.done():
             await asyncio.sleep(0.01)
-        assert told[0]["event"] == "the books wait for their database"
+        assert told[0]["event"] == "waiting for the database"
         server.start()
         assert await waiting == [(1,)]
     await database.close()
@@ -270,5 +270,5 @@ async def test_a_file_that_is_no_database_is_named_as_such(tmp_path: Path) -> No
 
 
 def test_a_replica_beside_a_file_is_refused_by_its_name() -> None:
-    with pytest.raises(OperationalError, match="`replica` is for PostgreSQL"):
+    with pytest.raises(OperationalError, match="`replica` requires PostgreSQL"):
         open_database("sqlite:///books.sqlite", "postgresql://tallystick@127.0.0.1/books")

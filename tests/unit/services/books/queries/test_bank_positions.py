@@ -103,6 +103,6 @@ def test_more_accounts_than_can_be_sorted_are_refused_with_a_way_out(
     ask: Ask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(account_balances, "SORTED_MAX", 5)
-    with pytest.raises(Refused, match="Choose one bank"):
+    with pytest.raises(Refused, match="Filter by bank"):
         ask(held_accounts, SUPERVISOR, WantedAccounts(asset="USD"))
     assert ask(queries.held_accounts, SUPERVISOR, WantedAccounts())

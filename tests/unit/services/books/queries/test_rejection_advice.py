@@ -24,7 +24,7 @@ USD, YEN = Asset("USD", 2), Asset("JPY", 0)
 def test_every_reason_of_the_ledger_has_words_of_its_own(reason: RejectReason) -> None:
     advice = advice_for(reason, Status.REJECTED)
     assert not advice.do.startswith(
-        "Correct that"
+        "Correct the problem"
     )  # what is said of a reason that is not known here
     assert advice.do.endswith(".")
     assert not advice.title.endswith(".")
@@ -41,14 +41,14 @@ def test_no_word_tells_how_to_get_around_a_limit() -> None:
 
 def test_who_may_not_know_the_reason_hears_whom_to_ask() -> None:
     assert advice_for(None, Status.REJECTED) == Advice(
-        "It did not settle", "Nothing was paid. Your bank can tell you more."
+        "The payment did not settle", "No money was moved. Contact your bank for details."
     )
 
 
 def test_what_waits_is_not_called_refused() -> None:
     waits = advice_for(RejectReason.INSUFFICIENT_FUNDS, Status.QUEUED)
-    assert waits.title == "It waits for money"
-    assert advice_for(RejectReason.ROLLING_TOTAL, Status.HELD).title == "It waits for a decision"
+    assert waits.title == "Waiting for funds"
+    assert advice_for(RejectReason.ROLLING_TOTAL, Status.HELD).title == "Waiting for review"
 
 
 def test_what_the_rules_found_is_a_sentence_with_its_numbers() -> None:
@@ -59,11 +59,12 @@ def test_what_the_rules_found_is_a_sentence_with_its_numbers() -> None:
     )
     cap = payment_cap(PaymentCap(1, 5_000), 7_000)
     assert (
-        finding_says(cap, YEN, 7_000) == "One payment may be at most 5,000 JPY; this one is 7,000."
+        finding_says(cap, YEN, 7_000)
+        == "The per-payment limit is 5,000 JPY; this payment is 7,000."
     )
     assert strongest((total, cap)) is cap
     missing = finding_says(payment_cap(None, 7_000), YEN, 7_000)
-    assert missing.startswith("No limit is set for JPY")
+    assert missing.startswith("No JPY limit is set")
 
 
 def test_the_rules_numbers_are_those_of_the_contracts() -> None:

@@ -125,6 +125,6 @@ async def test_a_file_is_written_anew_once(tmp_path):
 
 async def test_plain_texts_are_never_sealed_without_keys(database):
     await database.write(old_books)
-    with pytest.raises(OperationalError, match="needs the keys"):
+    with pytest.raises(OperationalError, match="key database is not open"):
         await database.write(migrate)
     assert await database.read(payment_references.are_plain)

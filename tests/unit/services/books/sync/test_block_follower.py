@@ -172,7 +172,7 @@ async def test_history_that_nobody_has_is_an_alarm_until_somebody_has_it(
     node = Pruned(town, "bank-a")
     async with following(database, town, [node]):
         sentence = await alarm(database, AlarmKind.HISTORY_GONE)
-        assert "no node has block 1" in sentence
+        assert "no node still has block 1" in sentence
         assert "bank-a from block 5" in sentence
         node.whole = True
         await reach(database, town.ledger.height)

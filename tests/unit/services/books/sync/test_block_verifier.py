@@ -80,7 +80,7 @@ def test_a_payment_that_was_made_larger_is_found() -> None:
 
 
 def test_a_gap_is_refused() -> None:
-    with pytest.raises(Refused, match="in the place of block 1"):
+    with pytest.raises(Refused, match="expected block 1, got"):
         checker(town()).take(bytes(given(town(), 2).run))
 
 

@@ -59,7 +59,7 @@ async def test_a_false_balance_is_an_alarm_until_it_fits_again(database: Databas
         await comparing.round()
     (about, sentence), *others = (await database.read(alarms_about, AlarmKind.BALANCE)).items()
     assert (about, others) == (day.bob.account.hex(), [])
-    assert f"account {about} holds" in sentence
+    assert f"account {about} has" in sentence
 
     await database.write(add, day.bob.account, -1)
     await comparing.round()

@@ -135,7 +135,7 @@ async def test_what_does_not_arrive_waits_and_comes_again(database, vault, recei
     await worker.stop()
     waiting = await kept(database, vault, webhook)
     assert [(each.position >> 20, each.why) for each in waiting] == [
-        (height, f"it answered {status}") for height in (1, 2, 3)
+        (height, f"the receiver returned HTTP {status}") for height in (1, 2, 3)
     ]
     receiver.status, now_ms[0] = 200, 1_000 + 5_001
     worker = worker_of(database, vault, receiver, Ledger(3), lambda: now_ms[0])
