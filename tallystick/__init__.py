@@ -1,14 +1,16 @@
-"""Tallystick: a settlement network for banks whose every outcome is verifiable offline. The face for apps.
+"""The public Python API of Tallystick, a settlement network for banks in which every outcome can be
+verified offline.
 
     from tallystick import LocalSigner, Wallet
 
-Names are imported when they are first used (PEP 562): importing `tallystick.network.wire` loads no wallet and no HTTP client.
+Names are imported lazily (PEP 562), so importing `tallystick.network.wire` loads neither the wallet
+nor an HTTP client.
 """
 
 from typing import TYPE_CHECKING
 
 __version__ = "0.2.0"
-"""Of the package; formats and the nodes' protocol have versions of their own."""
+"""The package version. File formats and the node protocol are versioned separately."""
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.json_format import absence_to_bytes, receipt_to_bytes
@@ -96,7 +98,7 @@ _HOMES = {
     "tallystick.wallet.keys.signers": ("LocalSigner", "Signer"),
     "tallystick.wallet.transport.endpoints": ("Timeouts",),
 }
-"""Module → the names that it lends to the face."""
+"""Maps each module to the public names that it defines."""
 
 _MODULES = {
     "errors": "tallystick.wallet.errors",
@@ -152,7 +154,7 @@ __all__ = [
 ]
 
 
-if not TYPE_CHECKING:  # a type checker that saw this function would believe in every name
+if not TYPE_CHECKING:  # Hidden from type checkers, which would otherwise accept any attribute name.
 
     def __getattr__(name: str) -> object:
         from importlib import import_module

@@ -1,4 +1,6 @@
-"""What can go wrong for an app: `from tallystick.errors import OutcomeUnknown`. Each is explained in `wallet.errors`."""
+"""The SDK's exceptions, for example `from tallystick.errors import OutcomeUnknown`. All derive from
+`WalletError`.
+"""
 
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.errors import (

@@ -1,4 +1,4 @@
-"""What became of a payment: `from tallystick.outcomes import Settled`. Each is explained in `wallet.core.outcomes`."""
+"""The possible outcomes of a transaction, for example `from tallystick.outcomes import Settled`."""
 
 from tallystick.wallet.core.outcomes import (
     Accepted,

@@ -1,4 +1,5 @@
-"""For tests of apps: four real nodes in this process, on loopback, with real TLS, LevelDB and consensus.
+"""A pytest plugin that runs four real validators in the test process, on loopback, with real TLS,
+LevelDB and consensus.
 
     pytest_plugins = ["tallystick.testing"]          # in conftest.py
 
@@ -8,9 +9,10 @@
             outcome = bank.pay(tallystick_network.account("bank-b"), "12.50", "USD")
             assert isinstance(outcome, Settled)
 
-Nothing is mocked, so what passes here is what a network does. Participants: central-bank (issues USD and EUR), bank-a … bank-d,
-each with its root account (tier 3), which is empty at first. One network serves the whole test session; `running_network` makes one of
-your own. Once it is there, it settles.
+Nothing is mocked. The participants are central-bank, which issues USD and EUR, and bank-a to
+bank-d. Each has a root account of tier 3 that starts empty. The fixture's network is shared by the
+whole test session; use `running_network` for a separate one. Either is ready to settle payments as
+soon as you get it.
 """
 
 import asyncio
@@ -53,16 +55,20 @@ T = TypeVar("T")
 
 MEMBERS = 4
 START_S_MAX = 120.0
-"""Until a node stands, and until all have their first block; both take less than a second on a quiet machine."""
+"""Timeout in seconds for a node to start, and for all nodes to commit their first block. Each takes
+under a second on an idle machine.
+"""
 
 PORTS = range(20_000, 32_000)
-"""Below the range from which operating systems pick ports for outgoing connections."""
+"""The ports to use. They are below the operating system's ephemeral port range."""
 _LOOKED_AT = itertools.count(time.time_ns() // 1_000)
-"""Counts the ports that were given out or found taken. It begins anywhere, so that two sessions seldom meet."""
+"""Counts the ports that were allocated or found in use. It starts at an arbitrary value, so that
+concurrent sessions rarely collide.
+"""
 
 
 class RunningNetwork:
-    """A network folder and its nodes, which run on a thread of their own."""
+    """A test network whose nodes run on a background thread of this process."""
 
     def __init__(
         self,
@@ -71,7 +77,14 @@ class RunningNetwork:
         engine: EngineName = "pbft",
         parameters: Parameters = USUAL_PARAMETERS,
     ) -> None:
-        """Found the network in `folder`, which must be empty or absent."""
+        """Create the network's files without starting any node.
+
+        Args:
+            folder: The directory for the network's files. It must be empty or absent.
+            members: The number of validators.
+            engine: The consensus engine, "pbft" or "raft".
+            parameters: The genesis parameters.
+        """
         self.folder = folder
         base_port = free_base_port(2 * members + 3)
         self.plan = NetworkPlan(
@@ -86,12 +99,12 @@ class RunningNetwork:
 
     @property
     def genesis_file(self) -> Path:
-        """What receipts are verified against."""
+        """The path of the genesis file, which receipts are verified against."""
         return self.folder / "genesis.json"
 
     @property
     def running(self) -> tuple[str, ...]:
-        """Names of the nodes that run."""
+        """The names of the running nodes."""
         return tuple(self._nodes)
 
     def wallet(
@@ -100,7 +113,16 @@ class RunningNetwork:
         account: AccountId | str | None = None,
         signer: Signer | None = None,
     ) -> "Connecting[Wallet]":
-        """`async with network.wallet("bank-a") as wallet`, or await it and close it. With the `account` and `signer` of a customer: his."""
+        """Connect an asynchronous wallet for a participant or one of its customers.
+
+        Args:
+            participant: The name of the participant whose token is used, such as "bank-a".
+            account: A customer's account. Defaults to the root account of the signer's participant.
+            signer: That customer's key. Defaults to the participant's root key.
+
+        Returns:
+            An object that yields the wallet when it is awaited or used with `async with`.
+        """
         signer, token = signer or self.signer(participant), self.token(participant)
         return Wallet.connect(self.file, signer, account, token)
 
@@ -110,12 +132,32 @@ class RunningNetwork:
         account: AccountId | str | None = None,
         signer: Signer | None = None,
     ) -> BlockingWallet:
-        """`with network.blocking_wallet("bank-a") as wallet`, outside an event loop."""
+        """Connect a blocking wallet for a participant or one of its customers. Call it outside an
+        event loop.
+
+        Args:
+            participant: The name of the participant whose token is used, such as "bank-a".
+            account: A customer's account. Defaults to the root account of the signer's participant.
+            signer: That customer's key. Defaults to the participant's root key.
+
+        Returns:
+            The connected wallet. Use it in a `with` block, or call `close`.
+        """
         signer, token = signer or self.signer(participant), self.token(participant)
         return BlockingWallet.connect(self.file, signer, account, token)
 
     def fund(self, account: AccountId | str, amount: str, asset: str = "USD") -> None:
-        """Give an account money: its issuer creates it. Returns when it is there. Usable in every kind of test."""
+        """Issue funds to an account and wait until they have arrived. This works in both sync and
+        async tests.
+
+        Args:
+            account: The account to credit.
+            amount: The amount, such as "100.00".
+            asset: The code of an asset in the genesis document.
+
+        Raises:
+            ValueError: The asset is unknown, or the issuance did not settle.
+        """
         issuers = {each.code: each.issuer for each in self.file.genesis.assets}
         names = {each.id: each.name for each in self.file.genesis.participants}
 
@@ -130,17 +172,31 @@ class RunningNetwork:
         self._known(self._expect(self._wait(issue(names[issuers[asset]]))))
 
     def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
-        """Open a customer's account at a participant, for the customer's key, and return its id. `tier` 0 may pay little or nothing."""
+        """Open a customer account at a participant.
+
+        Args:
+            participant: The name of the bank, such as "bank-a".
+            signer: The customer's key.
+            tier: The customer's due diligence tier. Tier 0 can pay little or nothing.
+
+        Returns:
+            The id of the new account.
+
+        Raises:
+            ValueError: The transaction did not settle.
+        """
 
         async def opened() -> Outcome:
             async with self.wallet(participant) as bank:
                 return await bank.open_account([signer.key], tier=tier)
 
         outcome = self._known(self._expect(self._wait(opened())))
-        return present(outcome.opened, "an account without an id")
+        return present(outcome.opened, "an opened account has no id")
 
     def _known(self, outcome: Settled) -> Settled:
-        """Return the outcome once every node that runs has it, and the books, if they run: a test may ask any of them in its next line."""
+        """Wait until all running nodes and the books service have the outcome's block, so that a
+        test can query any of them next.
+        """
         self._wait(self._come_to(outcome.receipt.outcome.height))
         if self._books is not None:
             self._wait(self._books.come_to(outcome.receipt.outcome.height))
@@ -153,7 +209,15 @@ class RunningNetwork:
         return outcome
 
     def raise_level(self, level: int = NEWEST) -> None:
-        """Raise the network to this level: limits can be changed from level 2 on, and payments may wait for a person from level 3 on."""
+        """Upgrade the network to a protocol level, one level at a time.
+
+        Args:
+            level: The target level, by default the newest. Changing limits requires level 2, and
+                holding payments requires level 3.
+
+        Raises:
+            ValueError: An upgrade transaction did not settle.
+        """
 
         async def raised() -> Outcome | None:
             async with self.wallet("central-bank") as governor:
@@ -166,17 +230,40 @@ class RunningNetwork:
             self._known(self._expect(outcome))
 
     def signer(self, participant: str) -> LocalSigner:
-        """The key of a participant's root account."""
+        """Load the key of a participant's root account.
+
+        Args:
+            participant: The participant's name, such as "bank-a".
+
+        Returns:
+            The signer.
+        """
         wallets = self.folder / "wallets"
         password = (wallets / f"{participant}.password").read_text("utf-8").rstrip("\n")
         return LocalSigner.from_keystore(wallets / f"{participant}.keystore.json", password)
 
     def token(self, participant: str) -> str:
-        """A bearer token for any node's API; "regulator" has one that reads everything."""
+        """Return a participant's API token.
+
+        Args:
+            participant: The participant's name, or "regulator" for a token that can read
+                everything.
+
+        Returns:
+            A bearer token that every node accepts.
+        """
         return (self.folder / "tokens" / f"{participant}.jwt").read_text("utf-8").strip()
 
     def account_token(self, participant: str, account: AccountId | str) -> str:
-        """Issue a token that can pay from and read one account of a participant, for one day."""
+        """Issue a token that can pay from and read a single account.
+
+        Args:
+            participant: The name of the account's bank.
+            account: The account to bind the token to.
+
+        Returns:
+            A bearer token that is valid for one day.
+        """
         genesis, bound = self.file.genesis, account_from(account).hex()
         bank = next(each.id for each in genesis.participants if each.name == participant)
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
@@ -184,16 +271,41 @@ class RunningNetwork:
         return tokens.issue(key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound])
 
     def account(self, participant: str) -> AccountId:
-        """A participant's root account."""
+        """Return a participant's root account.
+
+        Args:
+            participant: The participant's name, such as "bank-a".
+
+        Returns:
+            The account id.
+        """
         entry = next(each for each in self.file.genesis.participants if each.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
     def node(self, name: str) -> AssembledNode:
-        """The parts of a node that runs, to look at."""
+        """Return a running node, for inspection.
+
+        Args:
+            name: One of the names in `running`.
+
+        Returns:
+            The node's components. They are not a stable API.
+
+        Raises:
+            KeyError: The node is not running.
+        """
         return self._nodes[name]
 
     def stop_node(self, name: str) -> None:
-        """Stop one member in order; its disk stays. A network of four goes on with three."""
+        """Stop a node gracefully and keep its data. A network of four validators continues with
+        three.
+
+        Args:
+            name: One of the names in `running`.
+
+        Raises:
+            KeyError: The node is not running.
+        """
         composed = self._nodes.pop(name)
 
         async def stop() -> None:
@@ -203,22 +315,32 @@ class RunningNetwork:
         self._wait(stop())
 
     def start_node(self, name: str) -> None:
-        """Start a member, or start it again; it catches up by itself."""
+        """Start or restart a validator. It catches up automatically.
+
+        Args:
+            name: The node's name.
+        """
         self._start(name, compose_node, self.folder / "nodes" / name / "node.toml")
 
     def start_observer(self, name: str = "regulator") -> None:
-        """Start the read-only node that re-executes everything."""
+        """Start an observer, a read-only node that re-executes every block.
+
+        Args:
+            name: The observer's name.
+        """
         self._start(name, compose_observer, self.folder / "observers" / name / "node.toml")
 
     def start_books(self) -> None:
-        """Start the books, for `history`, `statement` and `incoming`. Needs the extra "books"."""
+        """Start the books service, which `history`, `statement` and `incoming` need. Requires the
+        `books` extra.
+        """
         from tallystick.services.books.embedded import start_books
 
         if self._books is None:
             self._books = self._wait(start_books(self.folder / "books" / "books.toml"))
 
     def start(self) -> None:
-        """Start every member, and wait until they have agreed on a block: from then on the network settles."""
+        """Start all validators and wait until they have committed their first block."""
         self._thread.start()
         for path in sorted((self.folder / "nodes").iterdir()):
             self.start_node(path.name)
@@ -230,14 +352,16 @@ class RunningNetwork:
                 await asyncio.sleep(0.01)
 
     async def _come_to(self, height: int) -> None:
-        """Wait until the nodes that run are at this height. One that a test has cut off or halted is left behind after `CATCH_UP_S`."""
+        """Wait until the running nodes reach `height`. Give up after `CATCH_UP_S`, because a test
+        may have isolated or halted a node.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_S):
                 while any(node.driver.status().height < height for node in self._nodes.values()):  # noqa: ASYNC110  # nodes raise no event
                     await asyncio.sleep(0.005)
 
     def close(self) -> None:
-        """Stop everything that runs."""
+        """Stop all nodes and the books service."""
         if self._books is not None:
             self._wait(self._books.stop())
         for name in self.running:
@@ -268,9 +392,19 @@ def running_network(
     engine: EngineName = "pbft",
     parameters: Parameters = USUAL_PARAMETERS,
 ) -> Iterator[RunningNetwork]:
-    """A network of one's own, stopped at the end. `folder` must be empty or absent.
+    """Run a separate test network for the duration of a `with` block.
 
-    A payment that waits lapses when the window of its deadline is over, up to a minute later: `Parameters(window_ms=1_000)` saves that time.
+    A held payment expires only when the expiry window of its deadline closes, up to a minute later.
+    Pass `Parameters(window_ms=1_000)` to shorten that.
+
+    Args:
+        folder: The directory for the network's files. It must be empty or absent.
+        members: The number of validators.
+        engine: The consensus engine, "pbft" or "raft".
+        parameters: The genesis parameters.
+
+    Returns:
+        A context manager that yields the started network.
     """
     _quiet()
     network = RunningNetwork(folder, members, engine, parameters)
@@ -282,7 +416,9 @@ def running_network(
 
 
 def _quiet() -> None:
-    """Nodes log errors alone, unless the tests have chosen otherwise: while they start, each warns that others are not there yet."""
+    """Limit node logging to errors unless the tests configured it. Otherwise each node warns about
+    missing peers at startup.
+    """
     import structlog
 
     if not structlog.is_configured():
@@ -291,27 +427,41 @@ def _quiet() -> None:
 
 @pytest.fixture(scope="session")
 def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """Four real nodes, shared by the session's tests: use ids and accounts of your own."""
+    """A pytest fixture with four real validators. All tests in the session share it, so use
+    separate ids and accounts.
+    """
     with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
         yield network
 
 
 def free_base_port(count: int) -> int:
-    """Return the first of `count` neighbouring ports that are free just now.
+    """Find a range of consecutive free ports.
 
-    They may be bound much later, as those of books are. So each call goes on behind the ports of the one before, and each worker of
-    pytest-xdist has a part of `PORTS` to itself.
+    Some ports are bound much later, such as those of the books service. Each call therefore
+    continues after the previous call's ports, and each pytest-xdist worker has its own part of
+    `PORTS`.
+
+    Args:
+        count: The number of ports.
+
+    Returns:
+        The first port of the range.
+
+    Raises:
+        OSError: No such range is free.
     """
     ports = _own_ports()
     for _ in range(len(ports)):
         row = [ports[next(_LOOKED_AT) % len(ports)] for _ in range(count)]
         if row[-1] - row[0] == count - 1 and all(map(_is_free, row)):
             return row[0]
-    raise OSError(f"no {count} neighbouring ports are free in {ports.start} … {ports.stop}")
+    raise OSError(
+        f"could not find {count} consecutive free ports between {ports.start} and {ports.stop}"
+    )
 
 
 def _own_ports() -> range:
-    """Return this worker's part of `PORTS`; all of them without pytest-xdist."""
+    """Return this pytest-xdist worker's part of `PORTS`, or all of it without pytest-xdist."""
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     name = os.environ.get("PYTEST_XDIST_WORKER", "")
     worker = int("0" + "".join(filter(str.isdecimal, name))) % workers

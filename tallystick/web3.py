@@ -1,9 +1,9 @@
-"""For app teams that know web3.py. docs/guides/web3.md is their manual.
+"""web3.py providers for reading the ledger and sending payments through an ERC-20 interface.
 
     w3 = Web3(tallystick.web3.Provider("network.json", Account.from_key(key), token=token))
     dollars = w3.eth.contract(w3.provider.assets["USD"], abi=tallystick.web3.ERC20)
 
-Importing this module imports web3.py, which comes with the extra `web3` (docs/operations/install.md).
+This module imports web3.py, which is installed by the `web3` extra.
 """
 
 from typing import Any, Final
@@ -17,10 +17,12 @@ except ModuleNotFoundError as error:
     if error.name != "web3":
         raise
     raise ModuleNotFoundError(
-        f"this needs web3.py: {pip_install('web3')}", name=error.name
+        f"tallystick.web3 requires web3.py: {pip_install('web3')}", name=error.name
     ) from None
 
 __all__ = ["ERC20", "AsyncProvider", "Provider"]
 
 ERC20: Final[list[dict[str, Any]]] = interface()
-"""The interface of every asset's contract, for `w3.eth.contract(abi=…)`. Any compiled ERC-20 interface does as well."""
+"""The ABI of every asset's contract, for `w3.eth.contract(abi=…)`. Any standard ERC-20 ABI also
+works.
+"""

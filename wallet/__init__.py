@@ -1,6 +1,10 @@
-"""The wallet of an app: it signs with a key, and pays and reads without trusting any single node.
+"""The Python SDK: signs transactions, submits them and reads the ledger without trusting any single
+node.
 
-Read in this order: `core` (pure: an intent becomes a transaction, an answer an outcome), `errors`, `keys.keystore`, `keys.signers`,
-`transport.network_file`, `transport.endpoints`, `verification.response_checks`, `client`, `submission.bulk`, `blocking`, then `cli`. The face for apps is `tallystick` itself.
-Of our other packages the wallet imports `network.wire` and `network.proofs` only.
+Applications import from `tallystick`. To read the code, start with `core` (pure transaction
+building and outcomes) and `errors`, then `keys`, `transport`, `verification`, `submission`,
+`client`, `blocking` and `cli`.
+
+The wallet does not import nodes, consensus or contracts. It shares only protocol formats, proofs
+and file utilities with them.
 """

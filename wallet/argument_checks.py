@@ -1,6 +1,7 @@
-"""Converts what an app passes, or raises an error that names the mistake, such as a path given for a token.
+"""Converts the arguments of SDK calls and reports common mistakes, such as passing a file path as a
+token.
 
-Not here: the checks of a payment's fields (`core.tx_builder`).
+Payment fields are validated in `core.build`.
 """
 
 import os
@@ -17,13 +18,13 @@ from tallystick.wallet.errors import BadFile, NotSent, WalletError, from_refused
 from tallystick.wallet.transport.app_token import AppToken
 
 PATH_LENGTH_MAX: Final = 4_096
-"""Of a file's path; a longer text is none."""
+"""Maximum length of a string that is tested for being a file path."""
 
 _NEW: Final[set[bytes]] = set()
 
 
 class refusing:  # noqa: N801  # reads as a statement: with refusing(): ...
-    """Raises the refusals of our own checks as `NotSent`."""
+    """Context manager that converts `Refused` from local validation to `NotSent`."""
 
     def __enter__(self) -> None:
         return None
@@ -52,14 +53,19 @@ def id_from(id_: PaymentId | bytes | str | None) -> PaymentId:
 
 
 def new_id() -> str:
-    """A random id as text, for whoever wants to know it before he pays. Nobody is asked whether the next payment's id was used if it is this one."""
+    """Return a random payment id as hex, for callers that need the id before they pay.
+
+    The first payment with this id skips the lookup for earlier use.
+    """
     made = secrets.token_bytes(32)
     _NEW.add(made)
     return made.hex()
 
 
 def is_new(id_: bytes) -> bool:
-    """Whether `new_id` made it, and nothing has been signed under it yet: true once."""
+    """Return True if `new_id` created this id and it is still unused. Later calls for the same id
+    return False.
+    """
     known = id_ in _NEW
     _NEW.discard(id_)
     return known
@@ -70,26 +76,29 @@ def names_from(
     id_: PaymentId | str | None,
     digest: bytes | None,
 ) -> tuple[AccountId, PaymentId, bytes | None]:
-    """Account, id and digest of the transaction that `resolve` was asked about."""
+    """Extract the account, id and digest from the arguments of `Wallet.resolve`."""
     reference = account.reference if isinstance(account, WalletError) else account
     if isinstance(reference, Reference):
         return reference.account, reference.id, digest or reference.digest or None
     if reference is None or id_ is None:
         detail = (
-            "name the payment by its account and id, or by the `reference` of an outcome or error"
+            "identify the payment by its account and id, or by the `reference` of an outcome "
+            "or error"
         )
         raise NotSent(RejectReason.BAD_FIELD, detail)
     return account_from(reference), id_from(id_), digest
 
 
 def token_from(token: str | AppToken | None) -> str | AppToken | None:
-    """The token's text, or what gets one. `BadFile` for what is no token but names one's file."""
+    """Validate and return a token argument. Raise `BadFile` if it has the wrong type or is the path
+    of a token file.
+    """
     if token is None or isinstance(token, AppToken):
         return token
-    hint = "Pass the token itself: Path(…).read_text()."
+    hint = "Pass the token itself, for example Path(…).read_text()."
     if not isinstance(token, str):
-        raise BadFile(f"a token is text, not {kind_of(token)}", hint=hint)
+        raise BadFile(f"the token must be a string, not {kind_of(token)}", hint=hint)
     bare = token.strip()
     if os.sep in bare and len(bare) < PATH_LENGTH_MAX and Path(bare).is_file():
-        raise BadFile(f"{bare} is a token's file, not the token", hint=hint)
+        raise BadFile(f"{bare} is the path of a token file, not a token", hint=hint)
     return bare

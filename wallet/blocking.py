@@ -105,7 +105,26 @@ class BlockingWallet:
         certificate: tuple[Path, Path] | None = None,
         patience: Timeouts = PATIENCE,
     ) -> Self:
-        """Create a wallet."""
+        """Create a wallet and check that a node responds and belongs to the expected network.
+
+        Args:
+            network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
+            signer: The key that signs transactions. Without a signer the wallet is read-only.
+            account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
+                of the participant that owns the signer's key.
+            token: A bearer token, or an `AppToken` that fetches and renews tokens.
+            certificate: The paths of a TLS client certificate and its private key.
+            patience: The `Timeouts` for requests and retries.
+
+        Returns:
+            The connected wallet. Use it in a `with` block, or call `close`.
+
+        Raises:
+            BadFile: The network file, genesis file, token or certificate is invalid.
+            Denied: The nodes rejected the credentials.
+            WrongNetwork: The nodes belong to a network with a different genesis document.
+            Unreachable: No node responded.
+        """
         wallet = Wallet(network, signer, account, token, certificate=certificate, patience=patience)
         blocking = cls(wallet)
         try:
@@ -200,7 +219,30 @@ class BlockingWallet:
         asset: str | None = None,
         receipts: bool = True,
     ) -> Iterator[Entry]:
-        """Yield incoming payments."""
+        """Yield each payment into an account as soon as it is final, blocking until the next one
+        arrives.
+
+        To process each payment exactly once, store its `place` in the same database transaction as
+        your own work, and pass it as `after` on restart. Returned funds of held payments, and
+        entries that require a newer SDK release, are skipped.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+            after: The `place` of the last payment that you processed, "0" for all payments, or None
+                to start when iteration begins.
+            asset: Yield only payments in this asset.
+            receipts: Whether to verify each payment against its receipt. At protocol level 1, a
+                token that is bound to accounts must pass False.
+
+        Returns:
+            An endless iterator over the payments, in ledger order.
+
+        Raises:
+            Untrusted: A payment does not match its receipt.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
+        """
         payments = self.wallet.incoming(account, after=after, asset=asset, receipts=receipts)
         try:
             while (payment := self._run(_next(payments), lasts=True)) is not None:

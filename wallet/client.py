@@ -1,9 +1,11 @@
-"""`Wallet`: one account, one signer, several nodes. It returns only what it has verified, and raises an error for the rest.
+"""`Wallet`, the asynchronous client. It returns verified results and raises an error for anything
+that fails verification.
 
     async with Wallet.connect("network.json", signer, token=token) as wallet:
         outcome = await wallet.pay(creditor, "4.00", "USD")
 
-Decided here: the calls of an app. Not here: sending to node after node (`submission.retry`), verification (`verification.response_checks`), many at once (`bulk`).
+Further methods come from the mixins in `wallet._api`. Retries and bulk submission are in
+`wallet.submission`, and proofs are checked in `wallet.verification`.
 """
 
 import secrets
@@ -64,7 +66,12 @@ T = TypeVar("T")
 
 
 class Wallet(PaymentRequestsMixin, HoldsMixin):
-    """Pays and reads for one account. Use it in one event loop only; close it, or use it with `async with`."""
+    """Asynchronous client that sends payments from one account and reads the ledger.
+
+    Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
+    `async with`. Methods that use the network raise `Closed` after that, and methods that sign
+    raise `BadFile` if the wallet has no signer or no account.
+    """
 
     def __init__(
         self,
@@ -77,7 +84,21 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         patience: Timeouts = PATIENCE,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
-        """Reads the files and opens no connection. The arguments are those of `connect`."""
+        """Create a wallet without opening a connection. Most applications use `connect` instead.
+
+        Args:
+            network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
+            signer: The key that signs transactions. Without a signer the wallet is read-only.
+            account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
+                of the participant that owns the signer's key.
+            token: A bearer token, or an `AppToken` that fetches and renews tokens.
+            certificate: The paths of a TLS client certificate and its private key.
+            patience: The `Timeouts` for requests and retries.
+            now_ms: The clock, in milliseconds since the Unix epoch.
+
+        Raises:
+            BadFile: The network file, genesis file or token is invalid.
+        """
         self.network = network if isinstance(network, NetworkFile) else NetworkFile.load(network)
         genesis = self.network.genesis
         self.terms = Terms.of(genesis)
@@ -112,11 +133,25 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         certificate: tuple[Path, Path] | None = None,
         patience: Timeouts = PATIENCE,
     ) -> "Connecting[Self]":
-        """`await` it or use it with `async with`. Checks that a node answers and speaks for this genesis file.
+        """Create a wallet and check that a node responds and belongs to the expected network.
 
-        `network`: network.json or its folder. `account`: who pays (40 hex digits); without it, the root account of the
-        participant to whom the signer's key belongs. `token`: bearer token, or an `AppToken` that gets its own; `certificate`: (certificate, key) files.
-        Raises `BadFile`, `Unreachable`, `Denied`, `WrongNetwork`.
+        Args:
+            network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
+            signer: The key that signs transactions. Without a signer the wallet is read-only.
+            account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
+                of the participant that owns the signer's key.
+            token: A bearer token, or an `AppToken` that fetches and renews tokens.
+            certificate: The paths of a TLS client certificate and its private key.
+            patience: The `Timeouts` for requests and retries.
+
+        Returns:
+            An object that yields the wallet when it is awaited or used with `async with`.
+
+        Raises:
+            BadFile: The network file, genesis file, token or certificate is invalid.
+            Denied: The nodes rejected the credentials.
+            WrongNetwork: The nodes belong to a network with a different genesis document.
+            Unreachable: No node responded.
         """
         return Connecting(
             lambda: cls(network, signer, account, token, certificate=certificate, patience=patience)
@@ -137,18 +172,50 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         keep: Callable[[Signed], None] | None = None,
         may_wait: bool = False,
     ) -> Outcome:
-        """Pay. Returns `Settled` or `Rejected` (verified), `Expired` (on evidence), or what `wait` asked for.
+        """Send a payment and wait for its verified outcome.
 
-        `id`: 32 bytes, or text (64 hex digits, a UETR, a reference); random if absent. Under an id that this account has used nothing is
-        paid again: the same payment gets its first outcome, another one `Rejected`, or `NotSent` after two days, with ID_TAKEN. Before it
-        signs, the wallet asks who remembers (`used_ids`). Where all nodes have pruned their blocks and the network has no books, an id
-        counts for as long as the ledger reserves it: twice `max_validity_ms` of genesis, two days unless it says otherwise.
-        `valid_for_s`: how long it may be ordered; 600, or what the network allows.
-        `keep` is called with the signed transaction before it is sent. With it, `resolve` can prove that a lost payment was never ordered.
-        `may_wait`: where a rule objects, the payment waits for a person of its bank, with its money set aside, and the call returns `Interim`;
-        `end_of` waits for the end. It may wait for `valid_for_s`, or as long as the network allows (a day). The network needs level 3.
-        Raises `NotTaken` (refused before ordering), `OutcomeUnknown` (ask again with its reference), `Unreachable`, `Denied`.
-        Limit the time with `timeout_s`: if you cancel the call instead, you can ask for the outcome only by an `id` that you gave.
+        A payment with a used `id` is never paid again. Repeating the same payment returns its
+        original outcome. A different payment gets ID_TAKEN, as `Rejected` or, after two days, as
+        `NotSent`. The wallet checks the id with the nodes and the books service before it signs. If
+        all nodes have pruned old blocks and there is no books service, duplicates are detected only
+        while the ledger reserves the id: twice the genesis parameter `max_validity_ms`, two days by
+        default.
+
+        Use `timeout_s` to limit the wait. If you cancel the call instead, you can look up the
+        outcome only by an `id` that you supplied.
+
+        Args:
+            creditor: The payee's account, as 20 bytes or 40 hex digits.
+            amount: The amount, as a string such as "12.50" or a `Decimal`.
+            asset: The asset code, such as "USD".
+            id: The idempotency key: 32 bytes, 64 hex digits, a UETR or your own reference. Random
+                by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
+                none. Ignored with `may_wait`.
+            payload_root: A 32-byte commitment to off-ledger data, such as an ISO 20022 message.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+            keep: Called with the signed transaction before it is sent. If you store it, `resolve`
+                can later prove that a lost payment was never ordered.
+            may_wait: If an AML rule objects, hold the payment for manual review by the payer's bank
+                and reserve its funds. The hold lasts at most `valid_for_s`, by default as long as
+                the network allows (one day). Requires protocol level 3.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it. A held
+            payment returns `Interim`; pass that to `wait_for_outcome`.
+
+        Raises:
+            NotSent: An argument is invalid, or a different payment used `id` long ago. Nothing was
+                sent.
+            Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         await self._know(asset)
         if may_wait:
@@ -180,7 +247,30 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         wait: Wait = "final",
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Create an amount in `creditor`; the wallet's account must be the asset's issuer. As `pay` otherwise."""
+        """Issue new units of an asset to an account. The wallet's account must be the asset's
+        issuer.
+
+        Args:
+            creditor: The account to credit, as 20 bytes or 40 hex digits.
+            amount: The amount, as a string such as "12.50" or a `Decimal`.
+            asset: The asset code.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         await self._know(asset)
         with refusing():
             transaction = tx_builder.issue(
@@ -206,7 +296,29 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         wait: Wait = "final",
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Open an account of this participant; `Settled.opened` is its id. The wallet's account must be the root one."""
+        """Open a new account at the wallet's bank. The wallet must use the bank's root account.
+
+        Args:
+            keys: The account's compressed secp256k1 public keys, 33 bytes each.
+            threshold: The number of keys that must sign each transaction.
+            tier: The customer's due diligence tier, from 0 to 3, which selects the AML limits.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome, as for `pay`. `Settled.opened` is the id of the new account.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         with refusing():
             transaction = tx_builder.open_account(
                 self.terms,
@@ -233,8 +345,32 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         wait: Wait = "final",
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Replace an account's keys by these (33 bytes each). The account is this wallet's, or `holder` if this wallet has the root account
-        of the same participant. What the old keys have signed can no longer settle."""
+        """Replace an account's signing keys. Transactions signed with the old keys can no longer
+        settle.
+
+        Args:
+            keys: The new compressed secp256k1 public keys, 33 bytes each.
+            threshold: The number of keys that must sign each transaction.
+            holder: The account to change. Defaults to the wallet's account. A bank's root account
+                may change any account of that bank.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            payload_root: A 32-byte commitment to off-ledger data.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         with refusing():
             transaction = tx_builder.replace_keys(
                 self.terms,
@@ -259,12 +395,26 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
         wait: BulkWait = "final",
     ) -> list[FinalOutcome | WalletError]:
-        """Send many transactions at once, spread over all nodes. Returns one outcome or error for each, in order.
+        """Submit many signed transactions concurrently, spread over all nodes.
 
-        `progress` is called with the number that are done, `ended` with the position and the outcome or error of each as soon as it is
-        known, so an interrupted call loses nothing. `sent_before`: positions of transactions that an earlier call may have sent. They may
-        have settled, even if their deadline has passed. With `wait="ordered"`, the result of a held payment is the
-        error `Held`, whose `outcome` is the `Interim`; by default the call waits for its end.
+        Args:
+            transactions: The signed transactions.
+            sent_before: Indexes of transactions that an earlier call may have sent. These may have
+                settled even if their deadline has passed.
+            timeout_s: The maximum time for the whole call, in seconds. By default it waits until
+                each transaction is final or has provably expired.
+            progress: Called with the number of finished transactions.
+            ended: Called with each transaction's index and its outcome or error as soon as that is
+                known, so that an interrupted call loses no results.
+            wait: With "final", wait until held payments are decided. With "ordered", report a held
+                payment as the error `Held`, whose `outcome` is the `Interim`.
+
+        Returns:
+            One final outcome or `WalletError` for each transaction, in input order. Errors of
+            individual transactions are returned, not raised.
+
+        Raises:
+            NotSent: A transaction is malformed. Nothing was sent.
         """
         self._check_open()
         with refusing():
@@ -296,13 +446,34 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         transaction: Signed | Transaction | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """The outcome under (account, id): a verified final one, `Interim` or `Pending`. `NotFound` if no node knows the transaction,
-        `Archived` if the nodes that answer have pruned its block.
+        """Look up the outcome of a transaction, for example after `OutcomeUnknown`.
 
-        Instead of account and id you can pass the `transaction_ref` of an outcome or of `OutcomeUnknown`, or that error itself.
-        `digest` asks for that transaction only; without it you get the one that took the id. With `transaction` (its signatures
-        are not needed) the call asks again until there is the receipt, or the proof that it was never ordered and
-        never can be (`Expired.absence`), which takes up to a window after the deadline; `OutcomeUnknown` after `timeout_s`.
+        Without `transaction`, the call returns the current state. With it, the call polls until it
+        gets a final receipt or a proof that the transaction was never ordered and never can be
+        (`Expired.absence`). That proof can take up to one expiry window after the deadline.
+
+        Args:
+            account: The payer's account. Alternatively pass a `Reference`, or an error that has
+                one, and omit `id`.
+            id: The transaction's idempotency key.
+            digest: Look up only the transaction with this digest. By default the call returns the
+                transaction that consumed the id.
+            transaction: The transaction itself. Its signatures are not required.
+            timeout_s: The maximum time to poll, in seconds; unlimited by default. Applies only with
+                `transaction`.
+
+        Returns:
+            A verified `Settled`, `Rejected` or `Expired`. Without `transaction` it can also be
+            `Interim` or `Pending`.
+
+        Raises:
+            NotSent: The arguments do not identify a transaction, or do not match `transaction`.
+            NotFound: No node knows the transaction. It may still be ordered until its deadline.
+            Archived: The responding nodes have pruned the transaction's block.
+            OutcomeUnknown: Polling timed out.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
         """
         self._check_open()
         payer, named, digest = names_from(account, id, digest)
@@ -320,17 +491,22 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             plain = decode(transaction.raw) if isinstance(transaction, Signed) else transaction
             ours = names_of(plain, self.digester)
             if (ours.account, ours.id) != (payer, named) or digest not in (None, ours.digest):
-                raise Refused(RejectReason.BAD_FIELD, "the transaction is another one's")
+                raise Refused(
+                    RejectReason.BAD_FIELD,
+                    "the transaction does not match the given account, id or digest",
+                )
         resolving = Resolving(self.endpoints, self.checker, plain, ours, timeout_s)
         return before(await self.first_outcome(plain, await resolving.run()))
 
     async def close(self) -> None:
-        """Close the connections. Later calls raise `Closed`."""
+        """Close all connections. Later calls raise `Closed`."""
         await self.endpoints.close()
         await self.books.close()
 
     def forget_connections(self) -> None:
-        """Begin anew in a process that was forked: the connections are its parent's."""
+        """Discard the connections inherited from the parent process after a fork, without closing
+        them.
+        """
         self.endpoints.forget_connections()
         self.books.forget_connections()
 

@@ -1,7 +1,8 @@
-"""What can go wrong for an app, and what to do. Every error carries a stable `code`, a sentence and a `hint`.
+"""The SDK's exceptions. Each has a stable `code`, a `message` and a `hint` on what to do.
 
-A payment that the *ledger* rejects is not an error but an outcome with a receipt. Errors are refusals before
-ordering, nodes that lie, networks out of reach, and above all `OutcomeUnknown`: the payment may settle, so do not pay it again.
+A payment that the ledger rejects is an outcome with a receipt, not an exception. Exceptions cover
+refusals before ordering, responses that fail verification and unreachable networks. The most
+important is `OutcomeUnknown`: the payment may still settle, so do not pay it again.
 """
 
 from collections.abc import Callable
@@ -18,21 +19,29 @@ T = TypeVar("T")
 
 
 class WalletError(Exception):
-    """The base of all errors of the wallet."""
+    """Base class of all SDK errors.
+
+    Attributes:
+        code: A stable identifier for programs, such as "UNREACHABLE".
+        message: A description of the error for people. Its wording can change between releases.
+        hint: What to do about the error. It may be empty.
+    """
 
     code = "WALLET_ERROR"
     hint = ""
     reference: Reference | None = None
-    """The transaction that was sent, if any. To pay again, use the same id: then at most one of the two can settle."""
+    """The transaction that was sent, if any. Retry with the same id, so that at most one attempt
+    can settle.
+    """
     request_id: str = ""
-    """Under which the nodes' logs tell of this call; empty if nothing was to be sent."""
+    """The id of this call in the nodes' logs. It is empty if the call was not a submission."""
 
     def __init__(self, sentence: str, *, hint: str = "") -> None:
         self.message = sentence
         self.hint = hint or type(self).hint
         Exception.__init__(self, sentence)
         if self.hint:
-            self.add_note(f"hint: {self.hint}")  # stands below the sentence in a traceback
+            self.add_note(f"hint: {self.hint}")  # Tracebacks show the note below the message.
 
     @property
     def sentence(self) -> str:
@@ -44,67 +53,81 @@ class WalletError(Exception):
         self.message = message
 
     def about(self, reference: Reference) -> Self:
-        """The same error with the `reference` of one transaction."""
+        """Return a copy of this error that refers to a transaction.
+
+        Args:
+            reference: The transaction's identifiers.
+
+        Returns:
+            An error of the same type with `reference` set.
+        """
         twin = type(self).__new__(type(self), *self.args)
         twin.__dict__.update(self.__dict__, reference=reference)
         return twin
 
 
 class BadFile(WalletError):
-    """A network file, genesis file, token or certificate that cannot be used."""
+    """A network file, genesis file, token or certificate is missing or invalid."""
 
     code = "BAD_FILE"
-    hint = "Ask your operator for the network folder's files again: network.json and genesis.json."
+    hint = "Ask your operator for new copies of network.json and genesis.json."
 
 
 class NoRights(BadFile, PermissionError):
-    """This user may not read or write the file. It is also a `PermissionError`, for programs that catch that."""
+    """The user lacks permission to read or write a file. This is also a `PermissionError`."""
 
-    hint = "Check who owns the file and its folder, and their permissions."
+    hint = "Check the owner and permissions of the file and its directory."
 
     def __str__(self) -> str:
         return self.message
 
 
 class BadKeystore(WalletError):
-    """The keystore file cannot be opened. Deliberately does not say which byte was wrong."""
+    """A keystore cannot be decrypted, or a private key is invalid. The message deliberately does
+    not reveal which part of a keystore is wrong.
+    """
 
     code = "BAD_KEYSTORE"
-    hint = "Check the password and that the file is an Ethereum keystore of version 3, unchanged."
+    hint = "Check the password, and that the file is an unmodified version 3 Ethereum keystore."
 
 
 class WrongNetwork(WalletError):
-    """A node speaks for another network than the genesis file."""
+    """A node belongs to a different network than the genesis file describes."""
 
     code = "WRONG_NETWORK"
-    hint = "Compare the genesis file with your operator's: its hash is the network's name."
+    hint = "Compare your genesis file with the operator's. Its hash identifies the network."
 
 
 class Unreachable(WalletError):
-    """No node answered. Nothing was handed over by this call."""
+    """No node responded. This call submitted nothing."""
 
     code = "UNREACHABLE"
-    hint = "This call handed nothing over. Check the connection and network.json; `tallystick status` asks every node."
+    hint = (
+        "This call submitted nothing. Check your connection and network.json, and run `tallystick "
+        "status` to test each node."
+    )
 
 
 class Closed(WalletError):
-    """The wallet was closed. Nothing was sent."""
+    """The wallet was used after it was closed."""
 
     code = "CLOSED"
-    hint = "Use the wallet inside `async with` (or `with`), or connect a new one."
+    hint = "Use the wallet inside its `async with` or `with` block, or connect a new one."
 
 
 class Untrusted(WalletError):
-    """A node gave an answer that its evidence does not support. The answer was ignored."""
+    """A response from a node or the books service failed verification and was discarded."""
 
     code = "UNTRUSTED"
-    hint = "Keep the message and tell the node's operator; the wallet goes on with other nodes."
+    hint = "Report this message to the server's operator. The wallet continues with other nodes."
 
 
 class BadProof(Untrusted, Refused):
-    """The file is not a receipt or an absence, or it was changed. It is also a `Refused`, for programs that catch that."""
+    """A file is not a valid receipt or non-inclusion proof, or was modified. This is also a
+    `Refused`.
+    """
 
-    hint = "Ask for the file again: it proves something only as it was written."
+    hint = "Request a new copy of the file. A modified proof cannot be verified."
 
     def __init__(self, reason: RejectReason, detail: str = "", **facts: object) -> None:
         super().__init__(f"{reason.code}: {detail or reason.sentence}")
@@ -115,10 +138,12 @@ class BadProof(Untrusted, Refused):
 
 
 class Denied(WalletError):
-    """The node does not know us or does not permit this. A payment that was signed may still settle, see `NotTaken`."""
+    """The credentials are invalid or do not permit the request. A payment that was already signed
+    may still settle; see `NotAccepted`.
+    """
 
     code = "FORBIDDEN"
-    hint = "Renew the token (`tallystick network token`) or use one with the scope that this call needs."
+    hint = "Renew the token (`tallystick network token`), or use one with the required scope."
 
     def __init__(self, sentence: str, reason: RejectReason, *, hint: str = "") -> None:
         super().__init__(sentence, hint=hint)
@@ -127,28 +152,38 @@ class Denied(WalletError):
 
 
 class NotFound(WalletError):
-    """There is no such account, transaction or receipt on the certified ledger."""
+    """The account, transaction or receipt does not exist on the ledger."""
 
     code = "NOT_FOUND"
     hint = "Check the account and the id."
 
 
 class Archived(WalletError):
-    """The transaction was ordered, or may have been, in a block that the nodes that answered have pruned."""
+    """The transaction was, or may have been, ordered in a block that the responding nodes have
+    pruned.
+    """
 
     code = "BELOW_SNAPSHOT"
-    hint = "Do not pay again. Ask a node that keeps old blocks, or an operator for its archive."
+    hint = (
+        "Do not pay again. Query a node that keeps old blocks, or ask an operator for the archive."
+    )
 
 
 class NotAccepted(WalletError):
-    """Refused before ordering, and there is no receipt. `reason` says why.
+    """The transaction was refused before ordering, so it has no receipt.
 
-    With a `reference`, f+1 members refused it. A lying node can hold the signed bytes and submit them later, until their deadline. So to
-    pay again, use the id of `reference`.
+    If `reference` is set, the signed transaction was sent to validators. A malicious node can keep
+    the signed bytes and submit them at any time until their deadline, so retry only with the id in
+    `reference`.
+
+    Attributes:
+        reason: The reason code.
+        detail: The message without the reason code.
+        retryable: Whether the same request may succeed later.
     """
 
     transactions_max: int | None = None
-    """Transactions that one request may hold, if the node refused a larger one."""
+    """The maximum number of transactions per request, if the node refused a larger request."""
 
     def __init__(self, reason: RejectReason, detail: str = "", *, hint: str = "") -> None:
         sentence = f"{reason.code}: {detail or reason.sentence}"
@@ -159,8 +194,13 @@ class NotAccepted(WalletError):
         self.retryable = reason.retryable
 
     def of_this_request(self) -> "NotAccepted":
-        """The same refusal, marked as one of the last request only: an earlier one may have sent the same bytes."""
-        detail = self.detail.replace("Nothing was accepted.", "This request was not taken.")
+        """Return a copy whose message refers only to the last request, because an earlier request
+        may have submitted the same bytes.
+
+        Returns:
+            An error with the same reason, hint and reference.
+        """
+        detail = self.detail.replace("Nothing was accepted.", "This request was not accepted.")
         twin = NotAccepted(self.reason, detail, hint=self.hint)
         twin.reference, twin.transactions_max = self.reference, self.transactions_max
         return twin
@@ -171,7 +211,7 @@ NotTaken = NotAccepted
 
 
 class NotSent(NotAccepted, Refused):
-    """The wallet's own check refused it, and nothing was sent. It is also a `Refused`, for programs that catch that."""
+    """The wallet's own validation failed, so nothing was sent. This is also a `Refused`."""
 
     reason: RejectReason
     detail: str
@@ -184,7 +224,9 @@ class NotSent(NotAccepted, Refused):
 
 
 class RefundTooLarge(NotSent):
-    """The refund exceeds what is left of the payment. Nothing was sent, and a retry will not help."""
+    """The refund exceeds the payment's refundable amount. Nothing was sent, and a retry will not
+    help.
+    """
 
     code = "REFUND_TOO_LARGE"
     hint = "Do not retry this refund. Refund at most the refundable amount."
@@ -193,7 +235,7 @@ class RefundTooLarge(NotSent):
     """The largest amount that can still be refunded."""
 
     def __init__(self, refundable: Decimal, asset: str) -> None:
-        detail = f"of this payment {refundable} {asset} are left to refund"
+        detail = f"only {refundable} {asset} of this payment can still be refunded"
         WalletError.__init__(self, f"{self.code}: {detail}")
         self.reason, self.detail, self.facts = RejectReason.BAD_FIELD, detail, {}
         self.retryable = False
@@ -201,15 +243,17 @@ class RefundTooLarge(NotSent):
 
 
 class OutcomeUnknown(WalletError):
-    """The transaction was sent, or may have been, and there is no final answer yet. Never pay again under another id.
+    """The transaction may have been submitted, but its final outcome is not known yet. Never pay
+    again with a different id.
 
-    `reference` names the transaction: call `Wallet.resolve` with it (or with this error) until it is settled, rejected or expired.
+    Pass this error or its `reference` to `Wallet.resolve` until the transaction is settled,
+    rejected or expired.
     """
 
     code = "OUTCOME_UNKNOWN"
     hint = (
-        "Do not pay again under a new id. Ask again: `tallystick receipt show ACCOUNT ID`, or in a program"
-        " `wallet.resolve(error)`."
+        "Do not pay again with a new id. Check the outcome with `tallystick receipt show "
+        "ACCOUNT ID`, or with `wallet.resolve(error)` in a program."
     )
 
     reference: Reference
@@ -219,38 +263,47 @@ class OutcomeUnknown(WalletError):
         self.reference = reference
 
 
-_AN_ACCOUNT = "`tallystick account open` says an account's id; the address of a key is not one."
+_AN_ACCOUNT = (
+    "Use the account id that `tallystick account open` prints. A key's address is not an account "
+    "id."
+)
 
 HINTS = {
-    RejectReason.PAST_DEADLINE: "Check this machine's clock; sign again under the same id with a later deadline.",
-    RejectReason.TOO_FAR_DEADLINE: "Choose a shorter validity, or check this machine's clock.",
-    RejectReason.WRONG_CHAIN: "The genesis file is another network's: take the one beside network.json.",
-    RejectReason.OVERLOADED: "Wait as long as Retry-After says and send the same bytes again.",
-    RejectReason.QUOTA_SPENT: "Send the same bytes again, more slowly, or ask for a larger quota.",
-    RejectReason.NOT_READY: "The node is starting or stopping; another one may be ready.",
-    RejectReason.NOT_CONFIRMED: "Ask again: the members elect a leader, or too few are up. Without --confirmed, read what is proven.",
-    RejectReason.BAD_SIGNATURE: "The key, the account or the genesis file do not belong together.",
-    RejectReason.WRONG_KEYS: "Sign with the account's present keys, under the same id: then nothing is paid twice.",
-    RejectReason.UNAUTHENTICATED: "Give a token (--token-file) or a client certificate that the node knows.",
+    RejectReason.PAST_DEADLINE: "Check this machine's clock, then sign again with the same id and a later deadline.",
+    RejectReason.TOO_FAR_DEADLINE: "Use a shorter validity period, or check this machine's clock.",
+    RejectReason.WRONG_CHAIN: "The genesis file belongs to another network. Use the one that came with network.json.",
+    RejectReason.OVERLOADED: "Wait for the time given in Retry-After, then resend the same signed transaction.",
+    RejectReason.QUOTA_SPENT: "Resend the same signed transaction at a lower rate, or request a larger quota.",
+    RejectReason.NOT_READY: "The node is starting or stopping. Try another node.",
+    RejectReason.NOT_CONFIRMED: "Try again: the validators are electing a leader, or too few are online. Omit --confirmed "
+    "to read the latest proven state.",
+    RejectReason.BAD_SIGNATURE: "Check that the key, the account and the genesis file belong together.",
+    RejectReason.WRONG_KEYS: "Sign with the account's current keys and the same id, so that nothing is paid twice.",
+    RejectReason.UNAUTHENTICATED: "Provide a token (--token-file) or a client certificate that the node accepts.",
     RejectReason.FOREIGN_ACCOUNT: "The token is not valid for this account: it belongs to another participant or is bound to other accounts.",
-    RejectReason.FORBIDDEN: "Use a token with the scope that the message names.",
-    RejectReason.BAD_KEY: "A public key is the 66 hex digits that `tallystick keys new` shows.",
-    RejectReason.WRONG_KEYS: "`tallystick account show ACCOUNT` names the keys that count; sign with --keystore and --account.",
+    RejectReason.FORBIDDEN: "Use a token with the scope named in the message.",
+    RejectReason.BAD_KEY: "A public key must be 66 hex digits, as printed by `tallystick keys new`.",
+    RejectReason.WRONG_KEYS: "`tallystick account show ACCOUNT` lists the account's current keys. Sign with one of "
+    "them, using --keystore and --account.",
     RejectReason.UNKNOWN_ACCOUNT: _AN_ACCOUNT,
     RejectReason.UNKNOWN_CREDITOR: _AN_ACCOUNT,
-    RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` tells of the first; another payment wants an id of its own.",
+    RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` shows the payment that used this id. A different "
+    "payment needs a new id.",
     RejectReason.UNKNOWN_ASSET: "See `assets` in the genesis file.",
-    RejectReason.BAD_FIELD: "Correct the field and try again; nothing was sent.",
+    RejectReason.BAD_FIELD: "Correct the field and try again. Nothing was sent.",
 }
-"""What to do about a reason, where that is not obvious."""
+"""Hints for the reason codes whose remedy is not obvious."""
 
 
 def from_problem(code: str, detail: str, transactions_max: int | None = None) -> WalletError:
-    """The error for a node's problem code. Unknown codes are kept as they are."""
+    """Convert a node's problem code to an SDK error. An unknown code is preserved in a plain
+    `WalletError`.
+    """
     reason = BY_CODE.get(code)
     if reason is None:
         error = WalletError(
-            f"{code}: {detail}", hint="This release does not know the code: see the node's version."
+            f"{code}: {detail}",
+            hint="This SDK release does not recognize the error code. Check the node's version.",
         )
         error.code = code
         return error
@@ -270,7 +323,7 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
 
 
 def from_refused(refused: Refused) -> NotAccepted:
-    """The SDK's error for a refusal by our own checks."""
+    """Convert a `Refused` from local validation to the SDK's `NotSent`."""
     if isinstance(refused, NotAccepted):
         return refused
     error = NotSent(refused.reason, refused.detail)
@@ -279,7 +332,7 @@ def from_refused(refused: Refused) -> NotAccepted:
 
 
 def own_errors(function: Callable[P, T]) -> Callable[P, T]:
-    """A decorator: the function raises `NotSent` where it raised `Refused`."""
+    """Decorate a function so that it raises `NotSent` instead of `Refused`."""
 
     @wraps(function)
     def speaking(*args: P.args, **named: P.kwargs) -> T:

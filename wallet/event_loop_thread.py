@@ -1,10 +1,11 @@
-"""An event loop on a thread of its own, for a program whose threads wait for its answers.
+"""Runs an event loop on a background thread for synchronous callers.
 
-Any number of threads may call `run` at the same time. What a call does for its caller (signing, keeping what was signed) happens on the
-caller's own thread, since databases, key stores and web frameworks tie their state to it: see `on_callers_thread`.
+Any number of threads may call `run` concurrently. Callbacks, such as signing and storing the signed
+transaction, run on the calling thread, because databases, key stores and web frameworks keep
+thread-local state. See `on_callers_thread`.
 
-A fork leaves the child without this thread and with copies of its parent's connections. So the thread rests while the process forks, and
-the child lets go of the copies and begins with a loop of its own.
+A forked child has no loop thread but inherits the parent's connections. The loop is therefore
+paused during a fork, and the child discards the inherited connections and starts its own loop.
 """
 
 import asyncio
@@ -26,20 +27,26 @@ T = TypeVar("T")
 Work: TypeAlias = SimpleQueue[Callable[[], None] | None]
 
 END_S_MAX: Final = 10.0
-"""How long `close` waits for calls that are under way. They end by themselves once the connections are closed."""
+"""Seconds that `close` waits for calls in progress. They finish on their own once the connections
+are closed.
+"""
 
 REST_S_MAX: Final = 1.0
-"""How long a fork waits for the loop to rest."""
+"""Seconds that a fork waits for the loop to pause."""
 
-CLOSED_MEANWHILE: Final = "this wallet was closed meanwhile: what it was sending may settle yet"
-CLOSED_HINT: Final = "Connect a new wallet, and make the same call under the same id."
+CLOSED_MEANWHILE: Final = (
+    "the wallet was closed during the call; a transaction that it was sending may still settle"
+)
+CLOSED_HINT: Final = "Connect a new wallet and repeat the call with the same id."
 
 _CALLER: Final[ContextVar[Work | None]] = ContextVar("wallet_caller", default=None)
-"""What the thread that waits for the present call is to do meanwhile."""
+"""The queue of callbacks for the thread that is waiting for the current call."""
 
 
 async def on_callers_thread(function: Callable[..., T], *args: object) -> T:
-    """`function(*args)` on the thread that called `LoopThread.run`, while the loop goes on. At once where there is no such thread."""
+    """Run `function(*args)` on the thread that called `LoopThread.run`, without blocking the loop.
+    If there is no such thread, call it directly.
+    """
     work = _CALLER.get()
     if work is None:
         return function(*args)
@@ -63,7 +70,7 @@ async def on_callers_thread(function: Callable[..., T], *args: object) -> T:
 
 
 def told_to_caller(function: Callable[..., None] | None) -> Callable[..., None] | None:
-    """A function that a call may use to report: `function` is called with the same arguments on the caller's thread, in order."""
+    """Wrap a callback so that its invocations are queued, in order, on the calling thread."""
     if function is None:
         return None
     heard = function
@@ -79,32 +86,42 @@ def told_to_caller(function: Callable[..., None] | None) -> Callable[..., None] 
 
 
 class LoopThread:
-    """Runs coroutines for other threads until it is closed. Each process has its own loop: the first call after a fork makes it."""
+    """Runs coroutines for other threads on a background event loop. After a fork, the child's first
+    call creates a new loop.
+    """
 
     def __init__(self, forked: Callable[[], None], runner: asyncio.Runner | None = None) -> None:
-        """`forked` is called in a child process before its first call: whatever belongs to the parent's loop has to be forgotten.
-        `runner`: whose loop to use, which is closed in the end; None: a new one."""
+        """Start the loop thread.
+
+        Args:
+            forked: Called in a child process before its first call, to discard state that belongs
+                to the parent's loop.
+            runner: The runner whose loop to use; `close` closes it. By default a new one is
+                created.
+        """
         self._forked = forked
         self._gate = threading.Lock()
-        """Held by whoever begins a call, ends the thread or forks the process."""
+        """Held while starting a call, closing, or forking."""
         self._closed = False
         self._begin(runner)
         _THREADS.add(self)
 
     def run(self, call: Coroutine[Any, Any, T], *, lasts: bool = False) -> T:
-        """What the coroutine returns or raises. `lasts`: it may wait for ever, so closing cancels it.
+        """Run a coroutine on the loop and return its result. Raise `Closed` if the loop was closed.
 
-        An exception that reaches the waiting thread, such as KeyboardInterrupt, cancels the coroutine. `Closed` if this was closed."""
+        Set `lasts` if the coroutine may wait indefinitely, so that `close` cancels it. An exception
+        in the waiting thread, such as KeyboardInterrupt, also cancels it.
+        """
         work: Work = SimpleQueue()
         with self._gate:
             if self._closed:
                 call.close()
-                raise Closed("this wallet is closed: nothing was sent")
+                raise Closed("the wallet is closed; nothing was sent")
             if self._process != os.getpid():
                 self._forked()
                 self._begin()
             before = _CALLER.set(work)
-            try:  # the coroutine runs in a copy of this thread's context, so it knows whom to ask
+            try:  # The coroutine copies this thread's context, and with it the callback queue.
                 future = asyncio.run_coroutine_threadsafe(call, self._loop)
             finally:
                 _CALLER.reset(before)
@@ -121,13 +138,15 @@ class LoopThread:
             self._calls.pop(future, None)
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `last`, which ends what is under way, and stop. Other threads get the outcomes of their calls. May be called again."""
+        """Run `last` to end the calls in progress, then stop the loop. Waiting threads still get
+        their results. This method is idempotent.
+        """
         with self._gate:
             if self._closed:
                 return
             self._closed = True
             if self._process != os.getpid():
-                return  # nothing was ever asked in this process
+                return  # This process never made a call, so it has no loop.
         asyncio.run_coroutine_threadsafe(last(), self._loop).result()
         calls = dict(self._calls)
         wait([future for future, lasts in calls.items() if not lasts], END_S_MAX)
@@ -137,10 +156,10 @@ class LoopThread:
         self._runner.close()
 
     def _begin(self, runner: asyncio.Runner | None = None) -> None:
-        """Start a loop for this process."""
+        """Create and start an event loop for the current process."""
         self._process = os.getpid()
         self._calls: dict[Future[Any], bool] = {}
-        """Those under way, and whether each may last for ever."""
+        """The calls in progress, and whether each may wait indefinitely."""
         self._selector: selectors.BaseSelector | None = None
         if runner is None and sys.platform != "win32":
             selector = self._selector = selectors.DefaultSelector()
@@ -156,7 +175,9 @@ class LoopThread:
         self._thread.start()
 
     def _rest(self, timeout_s: float | None = None) -> None:
-        """Let the loop stand still until `_go_on`. If it has not come to that in time, cancelling `_stopping` keeps it running."""
+        """Pause the loop until `_go_on` is called. If it has not paused within the timeout,
+        cancelling `_stopping` keeps it running.
+        """
         stopping = self._stopping = Future[None]()
 
         def stop() -> None:
@@ -167,13 +188,13 @@ class LoopThread:
         self._thread.join(timeout_s)
 
     def before_fork(self) -> None:
-        """Come to rest, so that the child is a copy of a process in which nothing of ours is half done."""
+        """Pause the loop before a fork, so that the child inherits no half-finished operation."""
         self._gate.acquire()
         if not self._closed and self._process == os.getpid():
             self._rest(REST_S_MAX)
 
     def after_fork(self, child: bool) -> None:
-        """Go on in the parent; let go of its connections in the child."""
+        """Resume the loop in the parent, or discard the inherited connections in the child."""
         if not self._closed and child:
             self._let_go()
         elif not self._closed and self._process == os.getpid() and not self._stopping.cancel():
@@ -182,8 +203,11 @@ class LoopThread:
         self._gate.release()
 
     def _let_go(self) -> None:
-        """Turn this process's copies of the parent's sockets into /dev/null: closing them later then says nothing to the other side, and
-        takes nothing out of the selector that both processes share."""
+        """Redirect the sockets inherited from the parent to /dev/null.
+
+        Closing them later then neither notifies the peer nor unregisters them from the selector
+        that both processes share.
+        """
         _LEFT.append((self._loop, self._runner))
         if self._selector is None:
             return
@@ -198,11 +222,13 @@ class LoopThread:
 
 _THREADS: Final[weakref.WeakSet[LoopThread]] = weakref.WeakSet()
 _LEFT: Final[list[object]] = []
-"""A parent's loops. They never run here, and are kept so that nothing of theirs is tidied up."""
+"""Event loops inherited from a parent process. They never run here, and are kept referenced to
+prevent their cleanup.
+"""
 
 
 class _Fork:
-    """Brings all threads to rest for a fork."""
+    """Fork hooks that pause and resume all loop threads."""
 
     def __init__(self) -> None:
         self._resting: list[LoopThread] = []

@@ -1,4 +1,6 @@
-"""The names of one submitted transaction. Both errors and outcomes carry them, and neither knows the other."""
+"""Defines `Reference` separately, so that errors and outcomes can both use it without importing
+each other.
+"""
 
 from dataclasses import dataclass
 
@@ -8,7 +10,14 @@ from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """The names of one submitted transaction."""
+    """The identifiers of a submitted transaction.
+
+    Attributes:
+        account: The account that sent it.
+        id: Its idempotency key.
+        digest: The EIP-712 hash that was signed. Empty if unknown.
+        body_id: The hash of the signed bytes, including the signatures. Empty if unknown.
+    """
 
     account: AccountId
     id: PaymentId

@@ -75,7 +75,7 @@ async def test_a_payment_waits_until_the_bank_lets_it_go(stage: Stage) -> None:
         again = await alice.pay(stage.shop, "200.00", "USD", id="rent-7", may_wait=True)
         assert isinstance(again, Interim)
         assert again.reference.digest == waits.reference.digest
-        with pytest.raises(OutcomeUnknown, match="Paid before under this id"):
+        with pytest.raises(OutcomeUnknown, match="An earlier payment with this id is not final"):
             await alice.pay(stage.shop, "200.00", "USD", id="rent-7")
         assert isinstance(await bank.let_go(waits), Settled)
         ended = await alice.end_of(waits, timeout_s=20)

@@ -58,7 +58,7 @@ async def test_a_strangers_rejected_copy_does_not_answer_for_the_id(
     world.ledger.order([copy], RejectReason.WRONG_KEYS)
     digest = mine.reference.digest if by_digest else None
     # Believed, it would say that nothing was paid; the payer's own bytes may still settle.
-    with pytest.raises(Untrusted, match="did not take the id"):
+    with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1", digest)
 
 
@@ -66,7 +66,7 @@ async def test_a_later_repeat_does_not_answer_for_the_one_that_took_the_id(world
     wallet = await world.start(received)
     repeat = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
     world.ledger.order([world.asked[0]], RejectReason.ID_TAKEN)
-    with pytest.raises(Untrusted, match="did not take the id"):
+    with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1")
     # Of that very digest it is the outcome.
     own = await wallet.resolve(wallet.account, "INV-1", repeat.reference.digest)

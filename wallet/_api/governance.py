@@ -1,7 +1,7 @@
-"""Changes limits, tiers, assets and roles: the part of `Wallet` for whoever holds a role.
+"""`Wallet` methods that change AML limits, tiers, assets and roles, and upgrade the protocol.
 
-Also raises the network's level. Decided here: which proven records a change is built on. Not here: what the file may say
-(`core.change_file`), what is built of it (`core.change_plan`), signing and sending (`client`).
+This module fetches the proven state that a change is based on. `core.change_file` parses change
+files, and `core.change_plan` builds the transaction.
 """
 
 from collections.abc import Callable, Mapping
@@ -43,12 +43,14 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 Wish = Path | str | Mapping[str, Any]
-"""A file (docs/guides/change-limits.md), or the same as a mapping: {"limit": [{"asset": "USD", "tier": 2, "one_payment": "10000.00"}]}."""
+"""The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
+"tier": 2, "one_payment": "10000.00"}]}.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedChange:
-    """One change, not signed yet, and what it does in words."""
+    """An unsigned governance change with a human-readable description of its effects."""
 
     transaction: Change
     sentences: tuple[str, ...]
@@ -60,7 +62,7 @@ class PlannedChange:
 
 
 class GovernanceMixin(SubmissionMixin):
-    """See the module."""
+    """The `Wallet` methods for governance changes and protocol upgrades."""
 
     network: NetworkFile
     terms: tx_builder.Terms
@@ -74,9 +76,25 @@ class GovernanceMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         valid_for_s: int | None = None,
     ) -> PlannedChange:
-        """Build a change on what holds now, and say in words what it does. Nothing is signed or sent.
+        """Build a governance change from the current state and describe its effects, without
+        signing or sending it.
 
-        `NotSent` with line and cause for what the file cannot mean on this network.
+        Args:
+            what: The path of a change file, or its content as a mapping.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+
+        Returns:
+            The unsigned transaction and its description. Pass it to `change`.
+
+        Raises:
+            NotSent: The change is invalid on this network; the message gives the line and the
+                cause. The reason is NOT_AT_THIS_LEVEL below protocol level 2.
+            BadFile: The change file cannot be read.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
         """
         self._check_open()
         genesis = self.network.genesis
@@ -109,10 +127,32 @@ class GovernanceMixin(SubmissionMixin):
         wait: Wait = "final",
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Change limits, tiers, assets or roles, as the account that holds the role for it. `what`: a file, the same as a mapping, or what
-        `plan_change` made of it (then its own id and deadline count). Several people sign with `wallet.core.approvals`.
+        """Change AML limits, tiers, assets or roles. The wallet's account must hold the required
+        role.
 
-        `Rejected` with STALE: a value has changed meanwhile, and nothing was changed now. As `pay` otherwise.
+        To collect several signatures, use `wallet.core.approvals`.
+
+        Args:
+            what: The path of a change file, its content as a mapping, or the result of
+                `plan_change`. A planned change keeps its own id and deadline.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome, as for `pay`. `Rejected` with STALE means that a value was changed
+            concurrently and this change was not applied.
+
+        Raises:
+            BadFile: The change file cannot be read.
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         planned = what
         if not isinstance(planned, PlannedChange):
@@ -129,9 +169,31 @@ class GovernanceMixin(SubmissionMixin):
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
     ) -> Outcome:
-        """Raise the network's level, from the next block on and for good; the wallet's account must be the governor's root account.
-        `ready`: what `ready` has collected. `keep`: as in `pay`. Should members return to an older release before it is final, these bytes
-        may have to be sent again (docs/operations/upgrade.md)."""
+        """Upgrade the network's protocol level permanently, starting with the next block.
+
+        The wallet must use the governor's root account.
+
+        Args:
+            ready: The validators' readiness signatures, as returned by `ready`.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+            keep: Called with the signed transaction before it is sent. Store it: if validators roll
+                back to an older release before it is final, you may have to resend it.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         with refusing():
             transaction = tx_builder.raise_level(
                 self.terms,
@@ -144,14 +206,23 @@ class GovernanceMixin(SubmissionMixin):
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
 
     async def learn_assets(self) -> None:
-        """Get to know the assets that were added since genesis."""
+        """Fetch the assets that were added since genesis, so that the wallet can use them.
+
+        Raises:
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
         added = await self._value("assets", ASSETS)
         if added is not None:
             self.terms = self.terms.with_assets(added.codes)
 
     async def _know(self, asset: str) -> None:
-        """Look for an asset that the genesis document does not have. Where nobody can tell, it may have been added since: the nodes and the
-        ledger say so if it was not."""
+        """Refresh the asset list if `asset` is unknown.
+
+        If the refresh fails, assume that the asset exists. The nodes and the ledger reject it
+        otherwise.
+        """
         if asset in self.terms.exponents or not (
             is_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
         ):
@@ -162,11 +233,16 @@ class GovernanceMixin(SubmissionMixin):
             self.terms = self.terms.with_assets([asset])
 
     def _time_ms(self) -> int:
-        """The time from which deadlines count: this machine's, or the ledger's if that is later."""
+        """Return the base time for deadlines: the later of the local clock and the ledger's
+        time.
+        """
         return max(self.now_ms(), self.checker.time_ms)
 
     async def _check_level(self) -> None:
-        """`NotSent` if the network has no changes yet. Every release since the first one shows the members, whose format tells it."""
+        """Raise `NotSent` if the protocol level does not support governance changes yet.
+
+        The level is inferred from the format of the `members` record, which every release serves.
+        """
         members = (await self.record("members")).value or b""
         if members[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
@@ -185,14 +261,15 @@ class GovernanceMixin(SubmissionMixin):
                 found = await self.record(f"account/{account.hex()}")
                 tier = await self._value(f"tier/{account.hex()}", TIER)
             except Denied:
-                continue  # another bank's: the ledger says whether it exists
+                # The account belongs to another bank. The ledger checks whether it exists.
+                continue
             holders[account] = None if found.value is None else account_record.read(found.value)
             if tier is not None:
                 tiers[account] = tier
         return Present(rules.block.header.height, limits_in(rules.value), roles, holders, tiers)
 
     async def _value(self, name: str, codec: Codec[T]) -> T | None:
-        """What a proven record holds, None if there is none."""
+        """Return the decoded value of a proven state record, or None if it does not exist."""
         record = await self.record(name)
         return None if record.value is None else codec.decode(record.value)
 

@@ -1,10 +1,10 @@
-"""Payments that wait for a person, and the people who decide: a part of `Wallet`.
+"""`Wallet` methods for held payments and their manual review.
 
     outcome = await wallet.pay(creditor, "80000.00", "USD", may_wait=True)
-    if isinstance(outcome, Interim):                      # a rule wants a person to look
-        outcome = await wallet.end_of(outcome)            # Settled, Rejected or Expired
+    if isinstance(outcome, Interim):                      # held for manual review
+        outcome = await wallet.wait_for_outcome(outcome)  # Settled, Rejected or Expired
 
-Decided here: what counts as the end. Not here: who may decide (the ledger says), what waits at a bank (the books list it).
+The ledger enforces who may review a payment. The books service lists a bank's held payments.
 """
 
 import asyncio
@@ -41,31 +41,45 @@ from tallystick.wallet.history.held_payments import CaseAnswer, Usual, WaitingPa
 from tallystick.wallet.submission.retry import Wait
 
 Waiting: TypeAlias = WaitingPayment | Interim | Reference | TxDigest | bytes | str
-"""What names a payment that waits: its outcome, its reference, or its digest (32 bytes or 64 hex digits), which the books then look up."""
+"""Identifies a held payment: its outcome, its reference, or its digest (32 bytes or 64 hex digits).
+A digest is looked up in the books service.
+"""
 
 AT_ONCE: Final = 16
-"""Receipts that are asked for at the same time."""
+"""Maximum number of receipts to fetch concurrently."""
 ASKED_EVERY_S: Final = 2.0
-"""How often a node is asked for the end of a payment that waits for a person."""
+"""Seconds between polls for the outcome of a held payment."""
 
 log = logging.getLogger("tallystick.wallet")
 
 
 class HoldsMixin(GovernanceMixin):
-    """See the module."""
+    """The `Wallet` methods for held payments, reviewers, attestations and AML limits."""
 
     async def wait_for_outcome(
         self, payment: Interim | Reference, *, timeout_s: float | None = None
     ) -> FinalOutcome:
-        """Wait until a payment waits no more, and return how it ended, verified. It ends at its deadline at the latest.
+        """Wait until a held payment is final and return its verified outcome.
 
-        Call it again whenever you like, also from another process: nothing depends on it. `OutcomeUnknown` after `timeout_s`, and where the
-        payer has used its id again since (days after it ended): nodes then speak of the newer payment only.
+        A held payment ends by its deadline at the latest. The call only reads, so you can repeat it
+        at any time and from any process.
+
+        Args:
+            payment: The payment's `Interim` outcome or its `Reference`.
+            timeout_s: The maximum time to wait, in seconds. Unlimited by default.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            OutcomeUnknown: The timeout expired. Also raised if the payer has reused the id, which
+                is possible days after the payment ended, because nodes then report only the newer
+                payment.
         """
         self._check_open()
         reference = payment if isinstance(payment, Reference) else payment.reference
         ends_s = None if timeout_s is None else time.monotonic() + timeout_s
-        why = "it still waits"
+        why = "the payment is still held"
         while True:
             try:
                 found = await self.reader.resolve(
@@ -75,21 +89,27 @@ class HoldsMixin(GovernanceMixin):
                 why = error.message
                 if isinstance(error, NotFound) and await self._used_again(reference):
                     raise OutcomeUnknown(
-                        "Its id has been used again since it ended, so nodes speak of the newer payment only",
+                        "The payment's id has been reused since it ended, so nodes report "
+                        "only the newer payment",
                         reference,
-                        hint="The books show both: `tallystick history`, or the pages' search for the id.",
+                        hint="The books service shows both payments: run `tallystick history`, or "
+                        "search its web pages for the id.",
                     ) from None
             else:
                 if is_final(found):
                     return found
-                why = found.sentence if isinstance(found, Interim) else "it is not ordered yet"
+                why = (
+                    found.sentence
+                    if isinstance(found, Interim)
+                    else "the payment has not been ordered yet"
+                )
             left_s = ASKED_EVERY_S if ends_s is None else ends_s - time.monotonic()
             if left_s <= 0:
-                raise OutcomeUnknown(f"No final answer: {why}", reference)
+                raise OutcomeUnknown(f"The final outcome is unknown: {why}", reference)
             await asyncio.sleep(min(ASKED_EVERY_S, left_s))
 
     async def _used_again(self, reference: Reference) -> bool:
-        """Whether a node proves another payment under this id."""
+        """Return whether a node proves that a different payment now has this id."""
         try:
             newest = await self.reader.resolve(reference.account, reference.id, None)
         except WalletError:
@@ -97,8 +117,21 @@ class HoldsMixin(GovernanceMixin):
         return bool(reference.digest) and newest.reference.digest != reference.digest
 
     async def waiting(self) -> list[WaitingPayment]:
-        """What waits at this wallet's bank, or of the accounts that its token names, oldest first. Each is proven by a node's receipt; that
-        none is missing is the books' word."""
+        """List the held payments of the wallet's bank, or of the accounts that its token is bound
+        to.
+
+        Each payment is verified against a node's receipt. The books service is trusted not to omit
+        any.
+
+        Returns:
+            The held payments, oldest first.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not list held payments.
+            Untrusted: A response failed verification.
+            Unreachable: The books service or the nodes did not respond.
+        """
         self._check_open()
         listed = await self.books.cases()
         found: list[WaitingPayment] = []
@@ -108,7 +141,9 @@ class HoldsMixin(GovernanceMixin):
         return found
 
     async def _proven_case(self, case: CaseAnswer) -> WaitingPayment | None:
-        """The case with its verified receipt; None if it waits no more, or is of a later kind."""
+        """Return the held payment with its verified receipt, or None if it is no longer held or its
+        type requires a newer release.
+        """
         payer, id_ = bytes.fromhex(case.payment.payer.account), bytes.fromhex(case.payment.id)
         found = await self.reader.resolve(
             AccountId(payer), PaymentId(id_), bytes.fromhex(case.digest)
@@ -146,8 +181,29 @@ class HoldsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Let a payment of this wallet's bank go on. `Settled`: the decision counts, and `end_of` tells what became of the payment. `Rejected` with
-        NOT_WAITING if it has ended, with NOT_PERMITTED, OWN_PAYMENT or SECOND_PERSON if somebody else has to decide."""
+        """Release a held payment of the wallet's bank. The wallet's account must be a reviewer.
+
+        Args:
+            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
+                `Reference`, or its digest (32 bytes or 64 hex digits).
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome of the decision, not of the payment. `Settled` means that the decision was
+            recorded; `wait_for_outcome` returns the payment's outcome. `Rejected` has the reason
+            NOT_WAITING if the payment has ended, or NOT_PERMITTED, OWN_PAYMENT or SECOND_PERSON if
+            another reviewer must decide.
+
+        Raises:
+            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotFound: The payment is unknown.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         return await self._decide(payment, Ruling.LET_GO, id, timeout_s)
 
     async def deny(
@@ -157,7 +213,28 @@ class HoldsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Reject a payment of this wallet's bank that waits; the payer has his money back. As `let_go` otherwise, and one person is enough."""
+        """Deny a held payment of the wallet's bank and return the reserved funds to the payer.
+
+        One reviewer is always sufficient to deny a payment.
+
+        Args:
+            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
+                `Reference`, or its digest (32 bytes or 64 hex digits).
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome of the decision, as for `release`.
+
+        Raises:
+            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotFound: The payment is unknown.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         return await self._decide(payment, Ruling.DENY, id, timeout_s)
 
     async def cancel(
@@ -167,7 +244,27 @@ class HoldsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Take back this wallet's own payment while it waits."""
+        """Cancel one of the wallet's own held payments and get the reserved funds back.
+
+        Args:
+            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
+                `Reference`, or its digest (32 bytes or 64 hex digits).
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome of the cancellation. It is `Rejected` with NOT_WAITING if the payment has
+            already ended.
+
+        Raises:
+            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotFound: The payment is unknown.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         return await self._decide(payment, Ruling.CANCEL, id, timeout_s)
 
     async def appoint(
@@ -179,11 +276,30 @@ class HoldsMixin(GovernanceMixin):
         valid_for_s: int | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Name the accounts that decide about this bank's payments, beside its root account, which this wallet must have. They take the place
-        of those that were named before.
+        """Set the reviewers for the bank's held payments. The wallet must use the bank's root
+        account.
 
-        `two_above`: asset → the amount above which two people must let a payment go. Without it one is always enough; with it, an asset
-        that it does not name always takes two.
+        Args:
+            deciders: The accounts that may review, in addition to the root account. They replace
+                the current reviewers.
+            two_above: Per asset code, the amount above which a release requires dual approval. If
+                omitted, one reviewer always suffices. If given, assets that it does not list always
+                require two.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
         bank = (await self.balance()).participant
@@ -213,11 +329,33 @@ class HoldsMixin(GovernanceMixin):
         valid_for_s: int | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Say something of a payment, as the service that the governor has approved for it: a fraud score in basis points, say. Rules read it when
-        the payment is executed, so say it before the payment is sent: `Wallet.pay` shows the signed payment to `keep` first.
+        """Submit an attestation about a payment, such as a fraud score.
 
-        `basis`: the hash of what the service went by, such as a model. Saying the same again is harmless; `Rejected` with ID_TAKEN: the service has
-        said something else of this payment, and that stands.
+        The governor must have approved the wallet's account for the subject. Rules read
+        attestations when they execute the payment, so submit the attestation first; the `keep`
+        callback of `pay` provides the signed payment before it is sent. Repeating an identical
+        attestation is harmless.
+
+        Args:
+            payment: The payment's digest, as 32 bytes or 64 hex digits.
+            subject: The kind of attestation.
+            value: The attested value, such as a score in basis points.
+            basis: The hash of what the value is based on, such as a model.
+            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
+                the network's maximum if that is lower.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. The reason ID_TAKEN means that the service has
+            already made a different attestation about this payment, which remains in effect.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
         with refusing():
@@ -234,8 +372,21 @@ class HoldsMixin(GovernanceMixin):
         return await self._sign_and_send(draft, True, "final", timeout_s)
 
     async def limits(self, account: AccountId | str | None = None) -> Limits:
-        """How much an account (default: this wallet's own) may still send, of each asset, and which rule says so. All of it follows from proven
-        records, as of `Limits.height`."""
+        """Return how much an account may still send in each asset, and which AML rule sets that
+        limit.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+
+        Returns:
+            The limits, computed from proven state records as of `Limits.height`.
+
+        Raises:
+            NotSent: `account` is malformed.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
         self._check_open()
         name = self.account if account is None else account_from(account)
         record = await self.record(f"account/{name.hex()}")
@@ -271,8 +422,11 @@ class HoldsMixin(GovernanceMixin):
         return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
 
     async def _signed_payment(self, payment: Waiting) -> tuple[TxDigest, Payment]:
-        """The payment that somebody names, as its payer signed it: read from a verified receipt, so that a decision names the right payee and
-        amount whatever the books say."""
+        """Return a payment's digest and signed transaction, read from a verified receipt.
+
+        A decision therefore names the true payee and amount even if the books service reports false
+        ones.
+        """
         if isinstance(payment, WaitingPayment):
             payment = payment.outcome
         if isinstance(payment, Interim):
@@ -304,7 +458,7 @@ class HoldsMixin(GovernanceMixin):
         timeout_s: float | None,
         keep: Callable[[Signed], None] | None,
     ) -> Outcome:
-        """`Wallet.pay` with `may_wait`."""
+        """Implement `Wallet.pay` for `may_wait=True`."""
         with refusing():
             draft = waiting.payment(
                 self.terms,
@@ -321,12 +475,14 @@ class HoldsMixin(GovernanceMixin):
         try:
             return await self._sign_and_send(draft, id_ is not None, wanted, timeout_s, keep)
         except OutcomeUnknown as unknown:
-            # The same payment was sent before under this id. If it waits, that is the answer.
+            # The same payment was sent earlier with this id. If it is held, return that state.
             return await self._waiting_instead(unknown, draft)
 
 
 def digest_from(payment: TxDigest | bytes | str) -> TxDigest:
-    """Return the digest that somebody gives as bytes or hex digits. `Refused` for what is none."""
+    """Parse a transaction digest given as bytes or hex digits. Raise `Refused` if it is
+    malformed.
+    """
     if isinstance(payment, str):
         try:
             payment = bytes.fromhex(payment.strip().removeprefix("0x"))
@@ -335,6 +491,7 @@ def digest_from(payment: TxDigest | bytes | str) -> TxDigest:
     if len(payment) != 32:
         raise Refused(
             RejectReason.BAD_FIELD,
-            "a payment that waits is named by its digest, 64 hex digits: `tallystick waiting list` shows it",
+            "identify a held payment by its digest (64 hex digits), as shown by `tallystick "
+            "waiting list`",
         )
     return TxDigest(payment)

@@ -1,11 +1,11 @@
-"""Asks for money, pays what others ask for, and gives it back: the part of `Wallet` for payment requests.
+"""`Wallet` methods that create, verify, pay and refund payment requests.
 
-    request = shop.request("12.50", "USD", "order-1001")        # str(request) is what the customer gets
-    await customer.pay_request(text)                            # after a rejection, call it again
-    await shop.refund(payment)                                  # a payment that came in
+    request = shop.request("12.50", "USD", "order-1001")  # send str(request) to the customer
+    await customer.pay_request(text)                      # after a rejection, call it again
+    await shop.refund(payment)                            # a received payment
 
-Decided here: what an app may say, and which request may be paid. Not here: the text (`core.payment_request`), which transaction pays it and
-when (`payment_requests.request_payer`, `refunding`).
+This module validates arguments and requests. `core.payment_request` defines the text format, and
+`wallet.payment_requests` builds and sends the transactions.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -45,14 +45,14 @@ if TYPE_CHECKING:
     from tallystick.wallet.payment_requests.status import RequestStatus
 
 Until = datetime | timedelta | None
-"""A moment, or how long from now on. A `datetime` without a time zone is one of this machine's."""
+"""An expiry time, or a duration from now. A naive `datetime` is in the local time zone."""
 
 REQUEST_LASTS: Final = timedelta(days=30)
 BADGE_LASTS: Final = timedelta(days=365)
 
 
 class PaymentRequestsMixin(GovernanceMixin):
-    """See the module."""
+    """The `Wallet` methods for payment requests, refunds and payee credentials."""
 
     signer: Signer | None
     digester: Digester
@@ -74,12 +74,29 @@ class PaymentRequestsMixin(GovernanceMixin):
         several: bool = False,
         badge: Badge | str | None = None,
     ) -> PaymentRequest:
-        """Ask for money. Nothing is sent: give `str(request)` to the payer, and keep it with the order.
+        """Create a payment request. Give `str(request)` to the payer, and store it with the order.
 
-        `amount`: None leaves it to the payer. `reference`: your own, such as an order's number; only who has the request sees it.
-        `until`: 30 days from now; the ledger settles nothing later. `several`: it may be paid several times, like a donation.
-        `badge`: what your bank has signed (`sign_badge`); not needed for a bank's own account.
-        For an asset that was added since genesis, `await wallet.learn_assets()` first.
+        The request is not sent to the network. For an asset that was added since genesis, `Wallet`
+        needs a call to `learn_assets` first; `BlockingWallet` makes that call itself.
+
+        Args:
+            amount: The amount, or None to let the payer choose.
+            asset: The asset code.
+            reference: Your own reference, such as an order number. Only holders of the request can
+                see it.
+            until: When the request expires; the ledger settles no payment for it after that.
+                Defaults to 30 days from now, or the expiry of `badge` if that is earlier.
+            several: Whether the request may be paid more than once, like a donation.
+            badge: The payee credential that your bank created with `sign_badge`. Not required for a
+                bank's root account with a single signer.
+
+        Returns:
+            The payment request.
+
+        Raises:
+            NotSent: An argument is invalid, or `badge` belongs to another account or expires before
+                `until`.
+            BadFile: The account requires a payee credential and none was given.
         """
         now_ms = self.now_ms()
         with refusing():
@@ -91,11 +108,14 @@ class PaymentRequestsMixin(GovernanceMixin):
                 Badge.read(badge) if isinstance(badge, str) else badge or self._own_badge(until_s)
             )
             if worn.account != self.account:
-                raise Refused(RejectReason.BAD_FIELD, "the badge is another account's")
+                raise Refused(RejectReason.BAD_FIELD, "the badge belongs to another account")
             if worn.until_s < until_s:
                 if until is not None:
                     ends = datetime.fromtimestamp(worn.until_s, UTC)
-                    raise Refused(RejectReason.BAD_FIELD, f"the badge ends before that, at {ends}")
+                    raise Refused(
+                        RejectReason.BAD_FIELD,
+                        f"the badge expires before the request would, at {ends}",
+                    )
                 until_s = worn.until_s
             made = PaymentRequest(
                 1,
@@ -112,14 +132,40 @@ class PaymentRequestsMixin(GovernanceMixin):
             return self.expect(made)
 
     def expect(self, request: PaymentRequest | str) -> PaymentRequest:
-        """Know a request of one's own again, such as one from before a restart: its payments then come with the order's reference."""
+        """Register one of your own payment requests, for example after a restart.
+
+        Entries for its payments then carry the request's reference in `Entry.order`.
+
+        Args:
+            request: The payment request, or its text.
+
+        Returns:
+            The parsed request.
+
+        Raises:
+            NotSent: The text is not a valid payment request.
+        """
         found = PaymentRequest.read(request) if isinstance(request, str) else request
         self.books.orders.add(found)
         return found
 
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
-        """Return what somebody asks for, offline: its badge is checked against the bank's keys of the genesis document, which the bank may have
-        replaced since. Show a payer what `confirm_request` returns instead. `NotSent` if those keys have not signed, or for another network."""
+        """Parse a payment request and verify it offline, against the bank's keys in the genesis
+        document.
+
+        The bank may have replaced those keys since. Use `verify_request` for anything that you show
+        to a payer.
+
+        Args:
+            request: The payment request, or its text.
+
+        Returns:
+            The parsed request.
+
+        Raises:
+            NotSent: The request is malformed or belongs to another network, or the genesis keys did
+                not sign its payee credential.
+        """
         found, bank = self._request_and_bank(request)
         check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "of genesis")
         return found
@@ -127,8 +173,24 @@ class PaymentRequestsMixin(GovernanceMixin):
     async def verify_request(
         self, request: PaymentRequest | str, *, timeout_s: float | None = None
     ) -> PaymentRequest:
-        """Return what somebody asks for, after checking that his bank has signed whose account it is, with the keys that f+1 members name today.
-        `NotSent` if it has not, or for another network; `Unreachable` if too few members answer."""
+        """Parse a payment request and verify its payee credential against the bank's current keys.
+
+        The keys must be confirmed by f+1 validators. This method does not pay the request.
+
+        Args:
+            request: The payment request, or its text.
+            timeout_s: The maximum time to wait for the validators, in seconds. Defaults to
+                `Timeouts.unreachable_s`.
+
+        Returns:
+            The verified request.
+
+        Raises:
+            NotSent: The request is malformed or belongs to another network, or the bank's current
+                keys did not sign its payee credential.
+            Denied: The validators rejected the token.
+            Unreachable: Too few validators responded.
+        """
         self._check_open()
         found, _ = self._request_and_bank(request)
         await self.badges.check(found.badge, timeout_s)
@@ -153,11 +215,33 @@ class PaymentRequestsMixin(GovernanceMixin):
         timeout_s: float | None = None,
         may_wait: bool = False,
     ) -> "Outcome":
-        """Pay a request, once, however often, from wherever and how much later this is called. After a rejection, the next call tries again.
+        """Verify a payment request and pay it at most once, no matter how often, where or when this
+        is called.
 
-        `amount`: needed where the request leaves it open. `id`: only for a request that may be paid several times; each call pays anew unless it
-        names the same one. `may_wait`: as for `pay`, and until the request ends at the latest. Outcomes and errors are those of `pay`;
-        `settled_before` says that nothing was paid now.
+        After a rejection, the next call makes a new attempt.
+
+        Args:
+            request: The payment request, or its text.
+            amount: The amount to pay. Required if the request does not specify one.
+            id: The idempotency key, allowed only if the request may be paid several times. Each
+                call pays such a request again unless it passes the same id.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+            may_wait: Allow a hold for manual review, as in `pay`. The hold ends no later than the
+                request expires.
+
+        Returns:
+            The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
+            request.
+
+        Raises:
+            NotSent: The request is invalid or has expired, or an argument is invalid. Nothing was
+                sent.
+            Held: An earlier attempt is held for manual review, and `may_wait` is False.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.request_payer import pay_request
 
@@ -180,16 +264,40 @@ class PaymentRequestsMixin(GovernanceMixin):
         timeout_s: float | None = None,
         may_wait: bool = False,
     ) -> "Outcome":
-        """Give back a payment that came in (or the one at this place), or a part of it; never more than came in, whoever refunds at the same time.
+        """Refund a received payment in full or in part.
 
-        `amount`: None is what is left of it; if that is nothing, the last refund comes back, with `settled_before`. `name`: your own for this
-        part, such as "line-1". Under one name nothing is given back twice, however often this is called; without one there is one refund.
-        `request`: the one that was paid, if this wallet does not know it (`expect`); a name needs it, so that nobody can guess it from the
-        ledger. Of a payment without a request, members of the network can test guesses of a name: let it say nothing.
-        Whom to pay back and how much came in is read from the payment's receipt; if the token gets none (protocol level 1), the books service is trusted.
-        `may_wait`: if a rule objects, the refund is held for manual review and the call returns
-        `Interim`. A held refund counts against the refundable amount.
-        Raises `RefundTooLarge` if the amount exceeds what is left.
+        The total refunded never exceeds the payment, even with concurrent refunds. The original
+        payer and amount are read from the payment's receipt. If the token cannot read receipts
+        (protocol level 1), the books service is trusted instead.
+
+        Args:
+            payment: The received payment, or its `place`.
+            amount: The amount to refund. Defaults to the remainder; if nothing remains, the call
+                returns the last refund with `settled_before` set.
+            name: Your idempotency key for this refund, such as "line-1". Each name, including the
+                empty one, is refunded at most once. If the payment has no request, validators can
+                test guesses of the name, so keep sensitive data out of it.
+            request: The payment request that was paid, unless it is registered with `expect`. A
+                named refund needs it so that the name cannot be guessed from the ledger.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+            may_wait: If an AML rule objects, hold the refund for manual review. A held refund
+                counts against the refundable amount.
+
+        Returns:
+            The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
+
+        Raises:
+            RefundTooLarge: The amount exceeds the refundable amount.
+            NotSent: An argument is invalid, or `name` was already used for a different amount
+                (ID_TAKEN).
+            NotFound: The account has no entry at that position.
+            Untrusted: The books service reported a payment that no receipt proves.
+            Held: The same refund is already held for manual review, and `may_wait` is False.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.refunds import refund
 
@@ -220,7 +328,7 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The request belongs to another account or network.
-            NotTaken: With NOT_READY, if the books service lags behind the ledger. Retry later.
+            NotAccepted: With NOT_READY, if the books service lags behind the ledger. Retry later.
             Unreachable: The books service or too many nodes do not respond.
             Untrusted: The books service listed a payment that its receipt does not prove.
         """
@@ -245,9 +353,24 @@ class PaymentRequestsMixin(GovernanceMixin):
         until: Until = None,
         add_to: Badge | str | None = None,
     ) -> Badge:
-        """Sign, as a bank, whose account this is; `str(badge)` is what its holder asks for money with. Check the name first: payers believe it.
+        """Sign a payee credential (`Badge`), in which a bank states who owns an account.
 
-        `until`: a year from now. `add_to`: the badge that a colleague has signed, where the bank's account needs several signatures.
+        Payers trust the name, so check it first. The account holder passes `str(badge)` to
+        `request`.
+
+        Args:
+            account: The customer's account.
+            name: The account holder's name, as payers will see it.
+            until: When the credential expires. Defaults to one year from now.
+            add_to: The same credential as signed by a colleague, if the bank's root account
+                requires several signatures. Its expiry is kept.
+
+        Returns:
+            The signed credential.
+
+        Raises:
+            NotSent: An argument is invalid, or does not match `add_to`.
+            BadFile: The wallet has neither a bank's root account nor one of its genesis keys.
         """
         before = Badge.read(add_to) if isinstance(add_to, str) else add_to
         with refusing():
@@ -258,12 +381,14 @@ class PaymentRequestsMixin(GovernanceMixin):
             return made if before is None else joined(before, made)
 
     def _own_badge(self, until_s: int) -> Badge:
-        """A bank's own, for requests of its root account."""
+        """Sign the bank's own payee credential, for requests from its root account."""
         bank = self._bank()
         if bank is None or self.account != self.terms.root_account(bank.id) or bank.threshold > 1:
             raise BadFile(
-                "payers must see who asks: this account needs a badge of its bank",
-                hint="Your bank makes one by `tallystick account badge ACCOUNT NAME`; pass its text as `badge`.",
+                "this account needs a badge from its bank, so that payers can see who is "
+                "requesting payment",
+                hint="Your bank creates one with `tallystick account badge ACCOUNT NAME`. Pass its "
+                "text as `badge`.",
             )
         return self._signed_badge(self.account, bank.name, until_s)
 
@@ -271,17 +396,20 @@ class PaymentRequestsMixin(GovernanceMixin):
         bank = self._bank()
         if bank is None or self.signer is None:
             raise BadFile(
-                "only a bank signs badges: this key is no bank's root key of genesis",
-                hint="A bank that has replaced its keys names its root account as well (--account).",
+                "only a bank can sign badges, and this key is not a bank's root key in the "
+                "genesis document",
+                hint="If the bank has replaced its keys, also specify its root account (--account).",
             )
         digest = badge_digest(self.digester, account, bank.id, name, until_s)
         bare = Badge(account, bank.id, name, until_s, (bytes(64),))
-        # A signer that shows what it signs is given the badge.
+        # Pass the badge, so that a signer with a display can show what it signs.
         signature = self.signer.sign(digest, cast("Transaction", bare))
         return structs.replace(bare, signatures=(signature,))
 
     def _bank(self) -> ParticipantEntry | None:
-        """Return the bank whose root account this wallet has, else the one whose key of genesis it signs with."""
+        """Return the bank that owns the wallet's root account or, failing that, its genesis key.
+        Return None if there is none.
+        """
         if self.signer is None:
             return None
         participants = self.network.genesis.participants
@@ -292,11 +420,15 @@ class PaymentRequestsMixin(GovernanceMixin):
 
 
 def _seconds(until: Until, lasts: timedelta, now_ms: int) -> int:
-    """A moment that lies ahead, in seconds since 1970."""
+    """Convert an expiry to seconds since the Unix epoch. Raise `NotSent` unless it is in the future
+    and within range.
+    """
     if until is None or isinstance(until, timedelta):
         found_s = now_ms // 1_000 + int((until or lasts).total_seconds())
     else:
         found_s = int(until.timestamp())
     if not now_ms // 1_000 < found_s <= TIME_S_MAX:
-        raise NotSent(RejectReason.BAD_FIELD, "the end lies in the past, or too far ahead")
+        raise NotSent(
+            RejectReason.BAD_FIELD, "the expiry time is in the past or too far in the future"
+        )
     return found_s

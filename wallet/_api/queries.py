@@ -1,7 +1,8 @@
-"""What a wallet can be asked: balances, records, histories, statements, what comes in, how the nodes are.
+"""Read-only `Wallet` methods: balances, state records, history, statements, incoming payments and
+node status.
 
-The reading half of `Wallet`, which pays. Balances and records are proven; a history is what the books say, and each payment that comes
-in has its verified receipt.
+Balances and records are proven. History comes from the books service, and each incoming payment is
+verified against its receipt.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,11 +27,11 @@ from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
 
 BANKS_NAMED_MAX = 8
-"""Banks that a message lists."""
+"""Maximum number of bank names to list in an error message."""
 
 
 class QueriesMixin:
-    """The calls of `Wallet` that only read."""
+    """The read-only methods of `Wallet`."""
 
     network: NetworkFile
     endpoints: Endpoints
@@ -43,11 +44,15 @@ class QueriesMixin:
 
     @property
     def account(self) -> AccountId:
-        """Whom this wallet pays for. `BadFile` if it was told neither an account nor a key that has one."""
+        """The account that this wallet pays from.
+
+        Raises:
+            BadFile: No account was given, and the signer's key is not a participant's root key.
+        """
         if self.own_account is None:
             raise BadFile(
-                "no account: the signer's key is no participant's root key",
-                hint="Name the account that the key belongs to by --account (40 hex digits).",
+                "no account was given, and the signer's key is not a participant's root key",
+                hint="Specify the key's account with --account (40 hex digits).",
             )
         return self.own_account
 
@@ -64,21 +69,47 @@ class QueriesMixin:
     async def balance(
         self, account: AccountId | str | None = None, *, confirmed: bool = False
     ) -> Balance:
-        """The proven balances of an account (default: this wallet's own). `NotFound` if no node knows it.
+        """Return an account's proven balances.
 
-        A proof says what was true at `time_ms`. It holds what this wallet has paid, if a node that answers has that block.
-        With `confirmed`, the node first asks a quorum whether it has missed anything, so that the answer holds whatever was
-        final anywhere when this was called; `NotTaken` with NOT_CONFIRMED if no node reaches a quorum. With PBFT no f members
-        can spoil that; but it is the asked node's word that it asked.
+        The proof shows the state at `Balance.time_ms`. It includes this wallet's own payments if
+        any responding node has their blocks.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+            confirmed: Have the node check with a quorum that it is up to date, so that the result
+                includes everything that was final when the call started. Under PBFT, f faulty
+                validators cannot defeat this check, but the queried node is trusted to perform it.
+
+        Returns:
+            The balances, with the account's keys and tier.
+
+        Raises:
+            NotSent: `account` is malformed.
+            NotFound: No node knows the account.
+            NotAccepted: With NOT_CONFIRMED, if `confirmed` is set and no node reaches a quorum.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return await self.reader.balance(wanted, confirmed, self.terms)
 
     async def record(self, name: str) -> ProvenRecord:
-        """One record of the certified state with its proof, verified; its `value` is None if it is proven that there is none.
+        """Return one record of the certified state, with its verified proof.
 
-        `name`: `account/` and 40 hex digits, `asset/USD`, `rules` or `members`.
+        Args:
+            name: The record's name, such as `account/` followed by 40 hex digits, `asset/USD`,
+                `rules` or `members`.
+
+        Returns:
+            The record. Its `value` is None if the proof shows that the record does not exist.
+
+        Raises:
+            NotSent: `name` is not a valid record name.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
         """
         self._check_open()
         with refusing():
@@ -101,11 +132,39 @@ class QueriesMixin:
         id: PaymentId | str | None = None,  # noqa: A002
         receipts: bool = False,
     ) -> list[Entry]:
-        """What came into an account (default: this wallet's own) and went out, each with the balance after it, as the network's books say.
+        """Return an account's incoming and outgoing payments from the books service, each with the
+        resulting balance.
 
-        `before` and `after`: an entry's `place`, to go on from there. `since`, `until`: a day such as 2026-12-24, or a time; a plain
-        day is one of the network's time zone. `counterparty`: an account, or a bank's name. `status`: settled, rejected, expired.
-        It knows what this wallet has paid. With `receipts`, each line has been compared with its receipt: ask so before you ship, or pay again.
+        The result includes all payments that this wallet has made. Entries are unverified unless
+        `receipts` is set, so set it before you ship goods or pay again.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+            limit: The maximum number of entries.
+            newest_first: Whether to sort from newest to oldest.
+            before: A paging cursor: return only entries before this `Entry.place`.
+            after: A paging cursor: return only entries after this `Entry.place`.
+            asset: Return only entries in this asset.
+            counterparty: Return only payments with this account, or with the bank of this name.
+            since: The start of the period, as a date such as "2026-12-24" or a time. A date is in
+                the network's time zone.
+            until: The end of the period, in the same form.
+            status: Return only entries with this status, such as "settled", "rejected" or
+                "expired".
+            id: Return only payments with this idempotency key.
+            receipts: Whether to verify each entry against its receipt.
+
+        Returns:
+            The matching entries.
+
+        Raises:
+            NotSent: `account` or `counterparty` is malformed.
+            NotAccepted: A filter is invalid, or the books service lags behind the ledger
+                (NOT_READY).
+            Untrusted: An entry is repeated, is out of order or does not match its receipt.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
         """
         self._check_open()
         filters = {
@@ -124,8 +183,24 @@ class QueriesMixin:
     async def statement(
         self, period: str, account: AccountId | str | None = None, *, asset: str | None = None
     ) -> Statement:
-        """An account's statement over a day, a month or a year: `2026-12-24`, `2026-12`, `2026`. Of one with very many payments see
-        `save_statement`."""
+        """Return an account statement for a day, month or year. For very long statements, use
+        `save_statement`.
+
+        Args:
+            period: The period, such as "2026-12-24", "2026-12" or "2026".
+            account: The account to query. Defaults to the wallet's account.
+            asset: Include only this asset.
+
+        Returns:
+            The totals and entries as reported by the books service, without proofs.
+
+        Raises:
+            NotAccepted: The books service refused the request, for example because `period` is
+                invalid.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
+        """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return await self.books.statement(wanted, {"period": period, "asset": asset})
@@ -138,7 +213,27 @@ class QueriesMixin:
         *,
         asset: str | None = None,
     ) -> int:
-        """Save a statement of any length as `.csv`, `.xlsx`, `.json` or `.jsonl`, and return its bytes. If it breaks off, there is no file."""
+        """Download an account statement of any length to a file. An interrupted download leaves no
+        partial file.
+
+        Args:
+            file: The path to write. Its extension selects the format: `.csv`, `.xlsx`, `.json` or
+                `.jsonl`.
+            period: The period, such as "2026-12-24", "2026-12" or "2026".
+            account: The account to query. Defaults to the wallet's account.
+            asset: Include only this asset.
+
+        Returns:
+            The number of bytes written.
+
+        Raises:
+            BadFile: The extension is not supported, or `network.json` lists no books service.
+            NotAccepted: The books service refused the request, for example because `period` is
+                invalid.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond, or the download was interrupted.
+            OSError: The file cannot be written.
+        """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return await self.books.save(wanted, {"period": period, "asset": asset}, Path(file))
@@ -146,8 +241,24 @@ class QueriesMixin:
     async def proven_statement(
         self, period: str, account: AccountId | str | None = None
     ) -> ProvenStatement:
-        """A statement that anybody verifies offline, and that shows whatever was left out. It covers at least the period, from one kept
-        proof of the account to another: `NotFound` where none were kept, see `keep_proofs`."""
+        """Return an account statement that anyone can verify offline, and in which any omission is
+        detectable.
+
+        Args:
+            period: The period, such as "2026-12-24", "2026-12" or "2026".
+            account: The account to query. Defaults to the wallet's account.
+
+        Returns:
+            The verified statement. It runs from one stored account proof to another, and covers at
+            least the period.
+
+        Raises:
+            NotFound: The books service has no account proofs for the period. See `keep_proofs`.
+            Untrusted: The statement failed verification or does not cover the period.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
+        """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return await self.books.proven(wanted, {"period": period})
@@ -155,9 +266,19 @@ class QueriesMixin:
     async def keep_proofs(
         self, account: AccountId | str | None = None, period: str | None = None
     ) -> None:
-        """Have the books keep proofs of an account from now on, twice a day, for statements that prove themselves.
+        """Tell the books service to store proofs of an account twice a day from now on, for
+        `proven_statement`.
 
-        With a `period` that is over, such as "2026-11", they make those of that time, too: until then `proven_statement` raises `NotFound`.
+        Args:
+            account: The account. Defaults to the wallet's account.
+            period: A past period, such as "2026-11", for which to generate proofs as well. Until
+                they are ready, `proven_statement` raises `NotFound`.
+
+        Raises:
+            NotFound: Proofs for `period` cannot be generated.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
@@ -171,30 +292,57 @@ class QueriesMixin:
         asset: str | None = None,
         receipts: bool = True,
     ) -> Incoming:
-        """Each payment that comes into an account (default: this wallet's own), as soon as it is final, with its verified receipt.
+        """Stream the payments into an account as they become final, each with its verified receipt.
 
             async for payment in wallet.incoming():
                 print(payment.amount, payment.asset, payment.id)
 
-        With `async with wallet.incoming() as payments` nothing is missed from that line on.
-        It connects again by itself; after `Patience.unreachable_s` without books it raises `Unreachable`, and goes on where it was when it is asked
-        again. `after`: the `place` of the last payment that you have dealt with; "0": everything that ever
-        came in; None: from now on. Store the place together with your own work, and each payment is handled once. Who begins with None stores
-        `payments.place` at once: else a restart before the first payment begins at a later "now". `receipts` False: do not verify,
-        as a token bound to accounts must at protocol level 1. Returned funds of a held payment, and
-        entries of a later release that cannot be verified, are skipped.
+        `async with wallet.incoming() as payments` fixes the starting position on entry, so no later
+        payment is missed. The stream reconnects automatically. It raises `Unreachable` if the books
+        service is down for `Timeouts.unreachable_s`, and resumes from the same position if you
+        iterate again.
+
+        To process each payment exactly once, store its `place` in the same database transaction as
+        your own work. If you start with `after=None`, store `payments.place` immediately; otherwise
+        a restart before the first payment would start from a later position. Returned funds of held
+        payments, and entries that require a newer SDK release, are skipped.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+            after: The `place` of the last payment that you processed, "0" for all payments, or None
+                to start now.
+            asset: Yield only payments in this asset.
+            receipts: Whether to verify each payment against its receipt. At protocol level 1, a
+                token that is bound to accounts must pass False.
+
+        Returns:
+            An asynchronous iterator and context manager. The errors below are raised when it is
+            used.
+
+        Raises:
+            Untrusted: A payment does not match its receipt.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return self.books.incoming(wanted, after, asset, receipts)
 
     async def status(self) -> list[NodeStatus]:
-        """Every node's word about itself, in the order of the network file."""
+        """Query every node for its status.
+
+        Returns:
+            One unverified status per node, in network file order with observers last. If a query
+            fails, its `NodeStatus.error` is set.
+        """
         self._check_open()
         return await self.reader.status()
 
     def _account_or_bank(self, counterparty: AccountId | str) -> str:
-        """Return the account, or the number of the bank of this name, as the books read it."""
+        """Convert a counterparty to the books service's filter format: a bank's id or an account in
+        hex.
+        """
         banks = self.network.genesis.participants
         named = str(counterparty).strip().casefold()
         for bank in banks:
@@ -204,19 +352,44 @@ class QueriesMixin:
             return account_from(counterparty).hex()
         except NotSent:
             names = ", ".join(bank.name for bank in banks[:BANKS_NAMED_MAX])
-            detail = f"{counterparty!r} is neither an account (40 hex digits) nor a bank, such as {names}"
+            detail = (
+                f"{counterparty!r} is neither an account id (40 hex digits) nor a bank name such "
+                f"as {names}"
+            )
             raise NotSent(RejectReason.BAD_FIELD, detail) from None
 
     async def level(self) -> NetworkLevel:
-        """The level of the network, and which one each node's release knows: who is missing before the next one."""
+        """Return the network's protocol level and the highest level that each node supports.
+
+        Returns:
+            The levels, which show the validators that must update their software before the next
+            protocol upgrade.
+
+        Raises:
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
         self._check_open()
         return network_level(await self.status(), await self._members_now())
 
     async def ready(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
-        """Have the members' nodes sign that they are ready for a level, and say who is missing and why.
+        """Collect the validators' signatures that they are ready for a protocol level.
 
-        What they sign counts for an hour at most. `given`: what others have collected. A node signs for a token with the scope operate, and
-        for the governor's.
+        Nodes sign only for a token with the scope `operate` or for the governor's token. A
+        signature is valid for at most one hour.
+
+        Args:
+            level: The protocol level to upgrade to.
+            given: Signatures that were collected elsewhere.
+
+        Returns:
+            The valid signatures, and the reason for each missing one. Pass it to `raise_level`.
+
+        Raises:
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
         """
         self._check_open()
         answers, why = await ask_ready(self.endpoints, level)
@@ -226,10 +399,10 @@ class QueriesMixin:
         )
 
     async def _members_now(self) -> MemberSet:
-        """The members of the present epoch, as a quorum certified them."""
+        """Return the certified validator set of the current epoch."""
         await self.reader.record("members")
         return self.reader.members
 
     def _check_open(self) -> None:
         if self.endpoints.closed:
-            raise Closed("this wallet is closed: nothing was sent")
+            raise Closed("the wallet is closed; nothing was sent")

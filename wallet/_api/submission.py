@@ -1,7 +1,8 @@
-"""Signs one transaction and sends it until its outcome is known. The sending half of `Wallet`.
+"""`Wallet` methods that sign a transaction and submit it until its outcome is known.
 
-Decided here: the order of asking, signing, keeping and sending, and whose outcome a repeated call returns. Not here: sending to node after
-node (`retrying`), what was sent earlier (`submission.idempotency`).
+This module sequences the idempotency check, signing, the `keep` callback and submission, and
+selects the outcome that a repeated call returns. `Retrying` handles failover between nodes, and
+`Earlier` looks up earlier payments.
 """
 
 import time
@@ -40,7 +41,7 @@ T = TypeVar("T")
 
 
 class SubmissionMixin(QueriesMixin):
-    """See the module."""
+    """The `Wallet` methods for signing and submitting transactions."""
 
     checker: Checker
     digester: Digester
@@ -49,9 +50,23 @@ class SubmissionMixin(QueriesMixin):
     _earlier: Earlier
 
     def sign(self, transaction: Transaction) -> Signed:
-        """Sign with this wallet's one key. For several keys see `wallet.core.approvals`."""
+        """Sign a transaction with the wallet's key. To collect several signatures, use
+        `wallet.core.approvals`.
+
+        Args:
+            transaction: The unsigned transaction.
+
+        Returns:
+            The signed transaction, ready for `send`.
+
+        Raises:
+            BadFile: The wallet has no signer.
+            NotSent: The transaction or the signature is invalid.
+        """
         if self.signer is None:
-            raise BadFile("this wallet has no key: it can only read", hint="Give a keystore.")
+            raise BadFile(
+                "this wallet is read-only because it has no signing key", hint="Provide a keystore."
+            )
         with refusing():
             digest = self.digester.digest(transaction)
             return seal(signed_by(transaction, digest, self.signer), self.digester)
@@ -59,7 +74,25 @@ class SubmissionMixin(QueriesMixin):
     async def send(
         self, signed: Signed | Transaction, *, wait: Wait = "final", timeout_s: float | None = None
     ) -> Outcome:
-        """Send a signed transaction and return its outcome. `timeout_s` None: wait until it is final or has provably expired."""
+        """Submit a signed transaction and wait for its outcome. It is safe to send the same
+        transaction again.
+
+        Args:
+            signed: The signed transaction.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         self._check_open()
         with refusing():
             sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)
@@ -74,12 +107,17 @@ class SubmissionMixin(QueriesMixin):
         timeout_s: float | None,
         keep: Callable[[Signed], None] | None = None,
     ) -> Outcome:
-        """`named`: the caller chose the id. If the same payment was sent under it before, that one's outcome is returned."""
+        """Sign and submit a transaction.
+
+        `named` means that the caller chose the id. If the same payment was already sent with that
+        id, its outcome is returned.
+        """
         self._check_open()
         outcome = await self._first_try(transaction, named, wait, timeout_s, keep)
         behind_ms = self.checker.time_ms - self.now_ms()
         if isinstance(outcome, Expired) and outcome.receipt is None and behind_ms > 0:
-            # By the ledger's time it was sent after its deadline. Both have one id, so at most one of them settles.
+            # The local clock is behind, so the deadline had already passed on the ledger. Retry
+            # with a later one; both attempts share an id, so at most one settles.
             later = structs.replace(
                 transaction, valid_until_ms=transaction.valid_until_ms + behind_ms
             )
@@ -107,8 +145,27 @@ class SubmissionMixin(QueriesMixin):
         return await self._once(transaction, signed, wait, timeout_s)
 
     async def send_unless_paid(self, signed: Signed, timeout_s: float | None = None) -> Outcome:
-        """Send what somebody else has signed, unless the same payment was made under its id before, however long ago: then that one's outcome is
-        returned. Errors as `pay` has them for an id of the caller's."""
+        """Submit an externally signed transaction, unless the same payment was already made with
+        its id.
+
+        Unlike `send`, this checks the id's full history first, as `pay` does.
+
+        Args:
+            signed: The signed transaction.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The transaction's final outcome, or that of the earlier payment.
+
+        Raises:
+            NotSent: A different payment used the id long ago. Nothing was sent.
+            Archived: The id was used before, but its receipt is unavailable. Do not pay again.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         self._check_open()
         transaction, began_s = decode(signed.raw), time.monotonic()
         first = await self._earlier.before_signing(transaction, timeout_s)
@@ -121,8 +178,27 @@ class SubmissionMixin(QueriesMixin):
     async def send_once(
         self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"
     ) -> Outcome:
-        """Sign and send under an id whose past is known: never used, or still reserved by the ledger. If a twin of this transaction was
-        quicker, its outcome is returned."""
+        """Sign and submit a transaction without checking its id's history first.
+
+        The caller must know that the id is unused or still reserved by the ledger.
+
+        Args:
+            transaction: The unsigned transaction.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+
+        Returns:
+            The transaction's outcome or, if a concurrent identical payment was ordered first, that
+            payment's outcome.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
         self._check_open()
         signed = await on_callers_thread(self.sign, transaction)
         return await self._once(transaction, signed, wait, timeout_s)
@@ -133,13 +209,15 @@ class SubmissionMixin(QueriesMixin):
         try:
             outcome = await self._pursue(signed, wait, timeout_s)
         except NotAccepted as refusal:
-            # The nodes are full or our clock is slow, but an earlier payment under this id may have settled.
+            # The nodes are overloaded or the local clock is slow, but an earlier payment with this
+            # id may have settled.
             first = await self._earlier.outcome(transaction)
             if first is None:
                 raise refusal from None
             return first
         if isinstance(outcome, Expired) and outcome.receipt is None:
-            # We slept, and somebody else may have paid under this id meanwhile: who hears "expired" pays again.
+            # This process may have been suspended while another one paid with this id. Reporting
+            # "expired" would make the caller pay again.
             first = await self._earlier.outcome(transaction)
             return outcome if first is None else first
         return await self.first_outcome(transaction, outcome)
@@ -157,9 +235,13 @@ class SubmissionMixin(QueriesMixin):
         timeout_s: float | None,
         height_before: int | None = None,
     ) -> Outcome:
-        """`height_before`: a block that existed before the call; None if the transaction was signed just now."""
+        """Submit signed bytes with retries. `height_before` is a block that predates the call, or
+        None if the transaction was just signed.
+        """
         if wait not in get_args(Wait):
-            detail = f"wait is one of {', '.join(get_args(Wait))}, not {wait!r}: nothing was sent"
+            detail = (
+                f"wait must be one of {', '.join(get_args(Wait))}, not {wait!r}; nothing was sent"
+            )
             raise NotSent(RejectReason.BAD_REQUEST, detail)
         retrying = Retrying(
             self.endpoints,
@@ -174,8 +256,9 @@ class SubmissionMixin(QueriesMixin):
         return await retrying.run()
 
     async def _waiting_instead(self, unknown: OutcomeUnknown, meant: Transaction | None) -> Interim:
-        """Return the payment that waits under the error's id, if it is the one that is `meant` (None: whichever). Raises the error itself if
-        nobody proves one: its outcome stays open."""
+        """Return the held payment with the error's id if it matches `meant`; None matches any
+        payment. Re-raise the error if no node proves one.
+        """
         with suppress(WalletError):
             found = await self.reader.resolve(unknown.reference.account, unknown.reference.id, None)
             if isinstance(found, Interim) and (
@@ -185,14 +268,40 @@ class SubmissionMixin(QueriesMixin):
         raise unknown
 
     async def outcome_beside(self, reference: Reference) -> Outcome:
-        """What became of signed bytes whose id another transaction has: the outcome of an earlier try at the same payment, or `Rejected`."""
+        """Return the outcome of a transaction whose id was consumed by another transaction.
+        `resolve` calls this when needed.
+
+        Args:
+            reference: The transaction's identifiers, including its body id.
+
+        Returns:
+            The outcome of an earlier attempt at the same payment, or else `Rejected`.
+
+        Raises:
+            NotFound: No node has a receipt for these signed bytes.
+            OutcomeUnknown: The earlier transaction is held or cannot be retrieved.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
         rejected = await self.reader.outcome_of_bytes(reference)
-        signed = present(rejected.receipt, "a proven outcome without its receipt").transaction
+        signed = present(rejected.receipt, "a proven outcome has no receipt").transaction
         return await self.first_outcome(decode(signed), rejected)
 
     async def first_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
-        """`outcome`, or the earlier payment's if the id was taken (ID_TAKEN) by the same payment; deadlines may differ.
-        `OutcomeUnknown` while the earlier one waits, or if nobody shows what took the id."""
+        """Replace an ID_TAKEN rejection with the original outcome, if the same payment consumed the
+        id. `pay` does this automatically.
+
+        Args:
+            transaction: The transaction that was sent. Its deadline is ignored in the comparison.
+            outcome: That transaction's outcome.
+
+        Returns:
+            The earlier payment's outcome if it is the same payment, otherwise `outcome`.
+
+        Raises:
+            OutcomeUnknown: The transaction that consumed the id is held or cannot be retrieved.
+        """
         taken = isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN
         first = await self._earlier.outcome_of_taker(transaction) if taken else None
         return outcome if first is None else first

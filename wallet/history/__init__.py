@@ -1,1 +1,1 @@
-"""What came in and what went out: histories, statements and streams, as the books of a network tell them."""
+"""Client for the books service: account history, statements and payment streams."""

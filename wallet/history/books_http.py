@@ -1,6 +1,7 @@
-"""Asks the books of a network: the first of them that answers suffices.
+"""HTTP queries to the books service. The first instance that responds is used.
 
-Decided here: which answer is new enough. Whoever has just paid names the block of his receipt, and the books answer once they know it.
+For read-your-writes consistency, a request carries the highest block that the wallet has seen, and
+the service responds once it has indexed that block.
 """
 
 import asyncio
@@ -62,34 +63,37 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PAGE_MAX = 200
-"""Lines in one answer."""
+"""Maximum history entries per response."""
 REFERENCES_MAX = 1_000
-"""References in one request."""
+"""Maximum references per request."""
 CHANGES_MAX = 100
-"""Changes in one answer."""
+"""Maximum governance changes per response."""
 ANSWER_S = 8.0
-"""What the books may take: up to 5 s to come to a block that they do not know yet."""
+"""Request timeout in seconds. The service may wait up to 5 s to index a requested block."""
 
 AT_ONCE = 16
-"""Receipts that are asked for at the same time."""
+"""Maximum number of receipts to fetch concurrently."""
 
 PROVING_S = 60.0
-"""What a statement with proofs may take: thousands of receipts are made for it."""
+"""Timeout in seconds for a proven statement, which can require thousands of receipts."""
 
-NO_BOOKS = "network.json names no books"
-NO_BOOKS_HINT = "Whoever runs `tallystick books run` puts their entry there, under `books`: `tallystick books init` shows it."
+NO_BOOKS = "network.json lists no books service"
+NO_BOOKS_HINT = (
+    "Ask the operator of `tallystick books run` to add its entry under `books`. `tallystick books "
+    "init` prints the entry."
+)
 
 NO_RECEIPTS_HINT: Final = (
-    "Do not pay it again. Your bank can show the receipt: this token sees none."
+    "Do not pay again. This token cannot read receipts; ask your bank for the receipt."
 )
 
 TOOK_NO_ID: Final = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
-"""Reasons of transactions that left their id to another one."""
+"""Rejection reasons that do not consume the transaction's id."""
 UNKNOWN_ACCOUNT_CODES: Final = frozenset({"FOREIGN_ACCOUNT", "NOT_FOUND"})
 
 
 class Asking:
-    """Questions about accounts, for one wallet."""
+    """Sends one wallet's account queries to the books service."""
 
     def __init__(
         self,
@@ -104,7 +108,7 @@ class Asking:
         self._endpoints = endpoints
         self._checker = checker
         self.known_ms = 0
-        """Time of the newest block that the books knew at their last answer."""
+        """The timestamp of the latest indexed block, as of the last response."""
 
     async def history(
         self,
@@ -114,8 +118,12 @@ class Asking:
         filters: Filters,
         receipts: bool = False,
     ) -> list[Entry]:
-        """As many lines as there are, at most `limit`. `Untrusted` if the books tell one twice, or out of order. `receipts`: each with its
-        receipt, and `Untrusted` if that proves another payment."""
+        """Return up to `limit` history entries, verified against their receipts if `receipts` is
+        set.
+
+        Raises:
+            Untrusted: An entry is repeated, is out of order or does not match its receipt.
+        """
         found: list[Entry] = []
         goes_on = "before" if newest_first else "after"
         asked = {**filters, "order": "newest" if newest_first else "oldest"}
@@ -135,16 +143,17 @@ class Asking:
             asked[goes_on] = page.next
         places = [place_from(each.place) for each in found]
         if any(not (one > two if newest_first else one < two) for one, two in pairwise(places)):
-            raise Untrusted("the books told a payment twice, or out of order")
+            raise Untrusted("the books service returned duplicate or out-of-order payments")
         return found
 
     async def request_payments(
         self, account: "AccountId", commitment: bytes, receipts: bool, reached: int
     ) -> RequestPayments:
-        """Return all payments into the account that name a request, as of block `reached` or later.
+        """Return all payments into the account for a payment request, as of block `reached` or
+        later.
 
         Raises:
-            Untrusted: A payment is repeated, out of order, or does not name the request.
+            Untrusted: A payment is repeated, is out of order or belongs to another request.
         """
         path = f"/v1/accounts/{account.hex()}/requests/{commitment.hex()}"
         entries: list[Entry] = []
@@ -155,7 +164,7 @@ class Asking:
             for line in await self._with_receipts(lines) if receipts else lines:
                 entry = proven(self._checker, account, line) if receipts else entry_of(line)
                 if place_from(entry.place) <= last:
-                    raise Untrusted("the books service repeated a payment, or broke the order")
+                    raise Untrusted("the books service returned duplicate or out-of-order payments")
                 last = place_from(entry.place)
                 if entry.status not in STATUSES:
                     continue
@@ -172,7 +181,9 @@ class Asking:
         return await self._get(path, {}, ReturnedAnswer, reached)
 
     async def _with_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
-        """The same lines, each with the receipt of its place."""
+        """Fetch the receipt for each history line, and return the lines with their receipts
+        attached.
+        """
         found: list[LineAnswer] = []
         for some in range(0, len(lines), AT_ONCE):
             asked = (self._with_receipt(line) for line in lines[some : some + AT_ONCE])
@@ -187,7 +198,7 @@ class Asking:
             return await self._reader.first(f"/v1/receipts/{line.place}", read)
         except (Denied, NotFound) as error:
             if line.status not in STATUSES:
-                return line  # an entry of a later release may have no receipt
+                return line  # An entry from a newer release may have no receipt.
             if isinstance(error, NotFound):
                 raise
             document = await self._receipt_from_nodes(line)
@@ -196,7 +207,9 @@ class Asking:
             return replace(line, receipt=document)
 
     async def _receipt_from_nodes(self, line: LineAnswer) -> dict[str, Any] | None:
-        """Return a node's receipt for the line, or None if no node shows one of its position."""
+        """Fetch a history line's receipt from the nodes. Return None if no node has one for that
+        position.
+        """
         is_received = entry_of(line).received
         payer = line.other.account if is_received and line.other is not None else line.account
 
@@ -215,7 +228,7 @@ class Asking:
         return None
 
     async def changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
-        """What people have changed, the newest first."""
+        """Return up to `limit` governance changes, newest first."""
         found: list[ChangeAnswer] = []
         asked = dict(filters)
         while len(found) < limit:
@@ -228,15 +241,18 @@ class Asking:
         return found
 
     async def statement(self, account: "AccountId", filters: Filters) -> Statement:
-        """A period's totals and lines."""
+        """Return an account's totals and entries for a period."""
         path = f"/v1/accounts/{account.hex()}/statement"
         answer = await self._get(path, filters, StatementAnswer)
         self.known_ms = answer.as_of.time_ms
         return statement_of(answer, map(decode_line, answer.lines))
 
     async def proven(self, account: "AccountId", filters: Filters, reached: int) -> ProvenStatement:
-        """A statement that proves itself, verified, and of at least the whole period that the filters name. `reached`: a height that the ledger had before this call, 0
-        if nobody could tell. `NotFound` where the books have kept no proofs of that time."""
+        """Fetch a proven statement and verify that it covers the requested period.
+
+        `reached` is a height that the ledger had before this call, or 0 if unknown. Raises
+        `NotFound` if the books service has no account proofs for the period.
+        """
         zone = (await self._get("/v1/status", {}, StatusAnswer)).time_zone
 
         def read(endpoint: Endpoint, answer: HttpAnswer) -> ProvenStatement:
@@ -251,7 +267,7 @@ class Asking:
         return await self._reader.first(path, read, PROVING_S)
 
     async def note_references(self, named: Sequence[tuple["AccountId", "PaymentId", str]]) -> None:
-        """Have the books keep what a bank calls its payments."""
+        """Store a bank's own references for its payments in the books service."""
         for begin in range(0, len(named), REFERENCES_MAX):
             rows = [
                 {"account": account.hex(), "id": id_.hex(), "reference": text}
@@ -267,10 +283,12 @@ class Asking:
                         raise problem_of(answer)
                     break
             else:
-                raise Unreachable("no books answer")
+                raise Unreachable("the books service did not respond")
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
-        """Have proofs of an account kept from now on, and made for a period. `NotFound` if there can be none of it."""
+        """Tell the books service to store an account's proofs from now on, and to generate them for
+        `period`. Raise `NotFound` if it cannot.
+        """
         problem: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         for endpoint in self._endpoints.ordered():
             path = f"/v1/accounts/{account.hex()}/proofs"
@@ -287,16 +305,20 @@ class Asking:
                 raise problem_of(answer)
             made = read_json(answer, ProofsAnswer).made
             if made is not None and made.why:
-                raise NotFound(made.why, hint="Tell whoever runs the books.")
+                raise NotFound(made.why, hint="Contact the operator of the books service.")
             return
         raise problem
 
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
-        """The proven outcome that ever took an id, of whatever age; None if the books know of none up to `min_height`.
+        """Return the proven outcome of the transaction that consumed an id, or None if there is
+        none up to `min_height`.
 
-        `Archived`: there was one, and they show this token no receipts. `Denied`: not even that may be asked."""
+        Raises:
+            Archived: The id was used, but the token cannot read receipts.
+            Denied: The token cannot look up payments either.
+        """
         names = f"{account.hex()}/{id_.hex()}?min_height={min_height}"
 
         def receipt(endpoint: Endpoint, answer: HttpAnswer) -> "ReceiptOutcome | None":
@@ -310,7 +332,7 @@ class Asking:
             return await self._reader.first(f"/v1/receipts/{names}", receipt, ANSWER_S)
         except NotFound:
             return None
-        except Denied:  # a token that is bound to single accounts
+        except Denied:  # The token is bound to specific accounts.
             try:
                 said = await self._reader.first(f"/v1/payments/{names}", word, ANSWER_S)
             except NotFound:
@@ -318,11 +340,16 @@ class Asking:
         if said.reason in TOOK_NO_ID:
             return None
         why = f" ({said.reason})" if said.reason else ""
-        sentence = f"This id was used before: {said.status}{why} at {said.place}, as the books say."
+        sentence = (
+            f"The books service reports that this id was used before: {said.status}{why} at "
+            f"{said.place}."
+        )
         raise Archived(sentence, hint=NO_RECEIPTS_HINT)
 
     async def cases(self, reached: int) -> tuple[CaseAnswer, ...]:
-        """What waits for a person, as the books list it: nothing of it is proven. `reached`: the ledger's height, 0 if nobody could tell."""
+        """Return the unverified list of held payments. `reached` is the ledger's height, or 0 if
+        unknown.
+        """
         page = await self._cases({}, reached)
         found, last = list(page.cases), (0, 0)
         while page.next is not None:
@@ -334,14 +361,18 @@ class Asking:
         return tuple(found)
 
     async def case(self, digest: bytes, reached: int) -> CaseAnswer:
-        """One payment that waits or did, as the books say. `NotFound` if they know of none."""
+        """Return the unverified record of a payment that is or was held. Raise `NotFound` if there
+        is none.
+        """
         found = (await self._cases({"digest": digest.hex()}, reached)).cases
         if not found:
-            raise NotFound("The books know of no such payment that waits.")
+            raise NotFound("The books service has no held payment with this digest.")
         return found[0]
 
     async def _cases(self, filters: Filters, reached: int) -> CasesAnswer:
-        """Return the cases as of block `reached`, since somebody else may have paid just now. Books that are far behind tell what they have."""
+        """Return a page of held payments as of block `reached`, to include recent payments by other
+        clients. If the service lags too far, return what it has.
+        """
         if reached > self._checker.height:
             try:
                 return await self._get("/v1/waiting", filters, CasesAnswer, reached)
@@ -351,11 +382,13 @@ class Asking:
         return await self._get("/v1/waiting", filters, CasesAnswer)
 
     async def wait_for(self, account: "AccountId", height: int) -> None:
-        """Wait until the books service has indexed a block. Raises `NotTaken` (NOT_READY) if it lags."""
+        """Wait until the books service has indexed a block. Raise `NotAccepted` (NOT_READY) if it
+        lags.
+        """
         await self._get(f"/v1/accounts/{account.hex()}/history", {"limit": 1}, PageAnswer, height)
 
     async def newest(self) -> str:
-        """The height that the books have come to: a stream goes on behind it."""
+        """Return the latest indexed height, as a position from which to start a stream."""
         return str((await self._get("/v1/status", {}, StatusAnswer)).height)
 
     async def _get(self, path: str, filters: Filters, shape: type[T], reached: int = 0) -> T:

@@ -1,4 +1,4 @@
-"""The books as a wallet uses them: one object for histories, statements and what comes in."""
+"""The wallet's client for the books service: history, statements and incoming payments."""
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
     from tallystick.wallet.verification.response_checks import Checker
 
 HEIGHT_S: Final = 0.5
-"""How long the nodes may take to say how high the ledger is."""
+"""Timeout in seconds for fetching the ledger's height from the nodes."""
 
 When: TypeAlias = str | date | datetime
-"""A day or a moment. A `datetime` without a time zone is one of the network's."""
+"""A date or a time. A naive `datetime` is in the network's time zone."""
 
 
 class BooksClient:
-    """Makes connections when it is first asked."""
+    """Client for the books service, available as `wallet.books`. It connects on first use."""
 
     def __init__(
         self, books: Sequence[EndpointEntry], nodes: Endpoints, checker: "Checker", terms: "Terms"
@@ -48,14 +48,18 @@ class BooksClient:
         self._nodes = Reader(nodes, checker, terms)
         self._asking = Asking(self._endpoints, checker, terms, self._nodes)
         self.payees = Payees(self._endpoints)
-        """The bank's own directory: which account a name, an IBAN or a number at a bank leads to."""
+        """The bank's payee directory, which maps names, IBANs and account numbers to ledger
+        accounts.
+        """
         self._checker = checker
         self.orders = Orders()
-        """The requests whose payments are given with their orders' references."""
+        """The known payment requests, used to add order references to entries."""
 
     @property
     def known_ms(self) -> int:
-        """Time of the newest block that the books knew at their last answer; 0 before the first."""
+        """The timestamp of the latest indexed block as of the last response, or 0 before the
+        first.
+        """
         return self._asking.known_ms
 
     async def history(
@@ -66,35 +70,36 @@ class BooksClient:
         filters: Filters,
         receipts: bool = False,
     ) -> list[Entry]:
-        """See `Wallet.history`."""
+        """Return an account's history with order references added. See `Wallet.history`."""
         found = await self._asking.history(account, limit, newest_first, filters, receipts)
         return [self.orders.named(entry) for entry in found]
 
     async def statement(self, account: "AccountId", filters: Filters) -> Statement:
-        """See `Wallet.statement`."""
+        """Return an account statement with order references added. See `Wallet.statement`."""
         found = await self._asking.statement(account, filters)
         return replace(found, entries=tuple(map(self.orders.named, found.entries)))
 
     async def proven(self, account: "AccountId", filters: Filters) -> ProvenStatement:
-        """See `Wallet.proven_statement`."""
+        """Fetch and verify a proven statement. See `Wallet.proven_statement`."""
         return await self._asking.proven(account, filters, int(await self._reached() or 0))
 
     @property
     def known(self) -> bool:
-        """Whether the network file names any books."""
+        """Whether the network file lists a books service."""
         return bool(self._books)
 
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
-        """See `Asking.outcome`."""
+        """Return the proven outcome for an id, or None if it is unused. See `Asking.outcome`."""
         return await self._asking.outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:
-        """Wait until the books service has indexed block `height`, or all blocks if the ledger is shorter.
+        """Wait until the books service has indexed block `height`, or all blocks if the ledger is
+        shorter.
 
         Raises:
-            NotTaken: With NOT_READY, if the books service is still behind after a few seconds.
+            NotAccepted: With NOT_READY, if the books service is still behind after a few seconds.
         """
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         await self._asking.wait_for(account, min(height, reached or height))
@@ -113,28 +118,52 @@ class BooksClient:
         return await self._asking.returned(account, place, reached)
 
     async def cases(self) -> tuple[CaseAnswer, ...]:
-        """See `Asking.cases`."""
+        """Return the unverified list of held payments, as of the nodes' current height."""
         return await self._asking.cases(await self._nodes.height(self._endpoints.patience.answer_s))
 
     async def case(self, digest: bytes) -> CaseAnswer:
-        """See `Asking.case`."""
+        """Return the unverified record of one held payment. Raise `NotFound` if there is none."""
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         return await self._asking.case(digest, reached)
 
     async def changes(self, filters: Filters, limit: int) -> "list[ChangeAnswer]":
-        """Who changed which limit, tier, asset or role, the newest first, as the books say. The receipt of each proves it."""
+        """Return the history of changes to limits, tiers, assets and roles.
+
+        Args:
+            filters: Query parameters for the route `/v1/changes`.
+            limit: The maximum number of changes.
+
+        Returns:
+            The changes, newest first. They are unverified, but each has a receipt that proves it.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read changes.
+            Unreachable: The books service did not respond.
+        """
         return await self._asking.changes(filters, limit)
 
     async def note_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
-        """Have the books keep what your bank calls its payments (account, id, text): lists show it, and a search finds it. It is never on the ledger."""
+        """Store your bank's own references for its payments, so that lists show them and searches
+        find them.
+
+        References are stored only in the books service, never on the ledger.
+
+        Args:
+            named: An (account, id, reference) tuple for each payment.
+
+        Raises:
+            Denied: The token is invalid or may not write references.
+            Unreachable: The books service did not respond.
+        """
         await self._asking.note_references(named)
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
-        """See `Wallet.keep_proofs`."""
+        """Tell the books service to store an account's proofs. See `Wallet.keep_proofs`."""
         await self._asking.keep_proofs(account, period)
 
     async def save(self, account: "AccountId", filters: Filters, file: Path) -> int:
-        """See `Wallet.save_statement`."""
+        """Download a statement to a file and return its size. See `Wallet.save_statement`."""
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         path = f"/v1/accounts/{account.hex()}/statement"
         return await save(self._books, credentials, patience, path, filters, file)
@@ -142,7 +171,7 @@ class BooksClient:
     def incoming(
         self, account: "AccountId", after: str | None, asset: str | None, receipts: bool
     ) -> Incoming:
-        """See `Wallet.incoming`."""
+        """Return a stream of an account's incoming payments. See `Wallet.incoming`."""
 
         async def begin(place: str | None) -> AsyncGenerator[Entry]:
             credentials, patience = self._endpoints.credentials, self._endpoints.patience
@@ -167,24 +196,27 @@ class BooksClient:
             try:
                 return await self._reached() or await self._asking.newest()
             except Unreachable as error:
-                raise Unreachable(f"The books do not answer: {error.message}") from None
+                raise Unreachable(f"The books service did not respond: {error.message}") from None
 
         return Incoming(begin, newest, after)
 
     async def _reached(self) -> str | None:
-        """The height that the nodes have come to, so that no books can tell an old payment as a new one. None if the nodes do not say."""
+        """Return the nodes' current height as a position, or None if they do not report it in time.
+
+        Starting a stream there prevents the books service from presenting an old payment as new.
+        """
         height = await self._nodes.height(HEIGHT_S)
         return str(height) if height else None
 
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
-        """Everything that happens to an account, in and out, settled or not, as the books say."""
+        """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
         listening = Listening(self._books, self._endpoints.credentials, self._endpoints.patience)
         async with aclosing(listening.lines(stream_path(account), after)) as lines:
             async for line in lines:
                 yield self.orders.named(entry_of(line))
 
     def forget_connections(self) -> None:
-        """See `Wallet.forget_connections`."""
+        """Discard the connections inherited from the parent process after a fork."""
         self._endpoints.forget_connections()
 
     async def close(self) -> None:
@@ -192,5 +224,5 @@ class BooksClient:
 
 
 def moment_text(when: When | None) -> str | None:
-    """The moment as the books read it."""
+    """Format a date or time as a query parameter for the books service."""
     return when if when is None or isinstance(when, str) else when.isoformat()

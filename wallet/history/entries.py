@@ -1,6 +1,7 @@
-"""One line of an account's history, and the totals of a period, read from the books' JSON.
+"""Account history entries and statement totals, decoded from the books service's JSON.
 
-A line is what the books say. With its receipt it is proven: `Wallet.incoming` gives each payment with one that has been verified.
+An entry is unverified unless it has a receipt. `Wallet.incoming` verifies the receipt of each
+payment by default.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,9 +23,9 @@ Exponent = Annotated[int, Meta(ge=0, le=18)]
 
 
 INDEX_MAX = 2**63 - 1
-"""Larger than any index in a block."""
+"""An index that sorts after every entry of a block."""
 OPEN = ("queued", "held")
-"""States in which a payment waits, and has no outcome yet."""
+"""The statuses of a payment that is ordered but not final."""
 STATUSES = ("settled", "rejected", "expired", *OPEN)
 """The statuses that this release understands."""
 UNKNOWN = "unknown"
@@ -38,7 +39,7 @@ class PartyAnswer(Struct, frozen=True):
 
 
 class LineAnswer(Struct, frozen=True):
-    """A line as the books write it; what else a newer release says is passed over."""
+    """A history line as returned by the books service. Unknown fields are ignored."""
 
     place: Place
     time_ms: int
@@ -60,7 +61,7 @@ class LineAnswer(Struct, frozen=True):
 
 
 class AsOfAnswer(Struct, frozen=True):
-    """The newest block that the books knew when they answered."""
+    """The latest block that the books service had indexed when it responded."""
 
     height: int
     time_ms: int
@@ -68,13 +69,13 @@ class AsOfAnswer(Struct, frozen=True):
 
 class PageAnswer(Struct, frozen=True):
     lines: tuple[dict[str, Any], ...]
-    """Decoded one by one, see `lines.decode_line`."""
+    """The raw lines, which `decode_line` decodes individually."""
     as_of: AsOfAnswer
     next: Place | None = None
 
 
 class PaymentAnswer(Struct, frozen=True):
-    """One payment, as far as it matters whether there was one."""
+    """The position and status of a payment, for checking whether an id was used."""
 
     place: Place
     status: Text
@@ -97,7 +98,7 @@ class StatusAnswer(Struct, frozen=True):
 
 
 class DecisionAnswer(Struct, frozen=True):
-    """One thing that was changed."""
+    """One setting that a governance change modified."""
 
     kind: Text
     from_height: int
@@ -112,7 +113,7 @@ class DecisionAnswer(Struct, frozen=True):
 
 
 class ChangeAnswer(Struct, frozen=True):
-    """A signed change, as the books tell it."""
+    """A signed governance change, as reported by the books service."""
 
     place: Place
     time_ms: int
@@ -147,44 +148,54 @@ class StatementAnswer(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One payment as one account saw it."""
+    """One payment in an account's history."""
 
     place: str
-    """Where it stands on the ledger, such as `48210-17`: for ever the same. Keep the last one, and go on from there."""
+    """The entry's permanent position on the ledger, such as `48210-17`. Use it as a cursor."""
     time_ms: int
     account: AccountId
     counterparty: AccountId | None
-    """Who paid, or was paid; None for money that was issued."""
+    """The other account, or None for an issuance."""
     bank: str
-    """The counterparty's, if it is known."""
+    """The name of the counterparty's bank, if known."""
     asset: str
     amount: Decimal
-    """What the payment was about."""
+    """The amount of the payment."""
     moved: Decimal
-    """What the account's balance changed by: negative when money left, 0 when nothing moved.
+    """The change in the account's balance: negative for outgoing funds, and 0 if nothing moved.
 
-    It is also positive when the reserved funds of a held payment return. Use `received` to test for
-    an incoming payment.
+    It is also positive when the reserved funds of a held payment are returned. Use `received` to
+    test for an incoming payment.
     """
     balance: Decimal
-    """Afterwards."""
+    """The account's balance after this entry."""
     status: str
-    """settled, rejected, expired, queued or held. Any other value marks an entry of a later release."""
+    """"settled", "rejected", "expired", "queued" or "held". Any other value marks an entry from a
+    newer release.
+    """
     reason: str
-    """Why it did not settle, such as INSUFFICIENT_FUNDS; empty if it did, or if that is not for this account to know."""
+    """Why the payment did not settle, such as INSUFFICIENT_FUNDS. Empty if it settled, or if the
+    reason is hidden from this account.
+    """
     advice: str
-    """What to do now about a payment that did not settle."""
+    """What to do about a payment that did not settle."""
     id: PaymentId
     reference: str
-    """What the payer's bank calls it; empty for others."""
+    """The reference that the payer's bank gave the payment. Empty for other banks."""
     receipt: Receipt | None = field(default=None, compare=False)
-    """Verified, where there is one."""
+    """The verified receipt, if one was requested and is available."""
     request: bytes = b""
-    """What it names: a payment request, as `PaymentRequest.commitment`, or by its root the message that both banks have; empty for nothing."""
+    """The commitment that the payment carries: a `PaymentRequest.commitment`, or the root of a
+    message that both banks have. Empty if there is none.
+    """
     order: str = ""
-    """The reference of that request, if this wallet has made it or was told of it (`Wallet.expect`)."""
+    """The payment request's reference, if this wallet created the request or it was registered with
+    `Wallet.expect`.
+    """
     refunds: str = ""
-    """The place of the payment that this one gives back, in whole or in part; empty for other payments."""
+    """The position of the payment that this one refunds in full or in part. Empty if it is not a
+    refund.
+    """
 
     __repr__ = readable
 
@@ -209,13 +220,13 @@ class Entry:
 
     @property
     def time(self) -> datetime:
-        """Of its block, in UTC."""
+        """The timestamp of the entry's block, in UTC."""
         return datetime.fromtimestamp(self.time_ms / 1000, UTC)
 
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """A period in one asset: opening + came_in - went_out = closing."""
+    """A statement's totals for one asset: opening + came_in - went_out = closing."""
 
     asset: str
     opening: Decimal
@@ -234,13 +245,13 @@ class Statement:
     last_height: int
     totals: tuple[Totals, ...]
     entries: tuple[Entry, ...]
-    """In the order of the ledger."""
+    """The entries, in ledger order."""
 
     __repr__ = readable
 
 
 def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
-    """The line for an app."""
+    """Convert a history line from the books service to an `Entry`."""
     other = line.other
     return Entry(
         place=line.place,
@@ -282,13 +293,13 @@ def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statem
 
 
 def place_from(text: str) -> tuple[int, int]:
-    """Height and index of a place. A height alone stands for the end of its block."""
+    """Parse a position into (height, index). A height alone means the end of that block."""
     height, _, index = text.partition("-")
     return int(height), int(index) if index else INDEX_MAX
 
 
 def decimal_of(minor: str, exponent: int) -> Decimal:
-    """Minor units as people write them, with all decimal places."""
+    """Convert minor units to a `Decimal` with all of the asset's decimal places."""
     return Decimal(int(minor)).scaleb(-exponent)
 
 

@@ -1,8 +1,8 @@
-"""Listens to the books' stream of events, for as long as the app likes, and never loses its place.
+"""Reads the books service's event stream and resumes it after a disconnect.
 
-Server-sent events (WHATWG HTML, section 9.2). The position is each event's `id:`. After a lost connection or a restart of either side
-the stream goes on behind it, at the next of the network's books if there are several.
-Not here: whether an event is true (`incoming`).
+The stream uses server-sent events (WHATWG HTML, section 9.2), with each event's `id:` as the
+position. After a lost connection or a restart of either side, it resumes after that position, on
+the next instance if there are several. This module does not verify the events.
 """
 
 import asyncio
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     import aiohttp
 
 EVENT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""One event; with its receipt it has some kilobytes."""
+"""Maximum size of one event. A typical event with its receipt has a few kilobytes."""
 LINE_EVENTS: Final = ("", "message")
-"""Types of the events that carry a history line. Other types only count as a sign of life."""
+"""The event types that carry a history line. Other types are treated as heartbeats."""
 
 
 class Listening:
-    """One stream, at whichever of the books answers."""
+    """One event stream, with failover between instances of the books service."""
 
     def __init__(
         self, books: Sequence[EndpointEntry], credentials: Credentials, patience: Timeouts
@@ -38,11 +38,15 @@ class Listening:
         self._credentials = credentials
         self._patience = patience
         self.place: str | None = None
-        """Everything up to here has been given."""
+        """The position of the last event that was delivered."""
         self._why = ""
 
     async def lines(self, path: str, after: str | None) -> AsyncGenerator[LineAnswer]:
-        """Events for ever. What the books say against it is raised; `Unreachable` if none of them answers for `unreachable_s`."""
+        """Yield history lines indefinitely, reconnecting as needed.
+
+        Non-retryable errors from the service are raised. Raises `Unreachable` if no instance
+        responds for `unreachable_s`.
+        """
         if not self._books:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         self.place, failures, pause_s = after, 0, self._patience.pause_s
@@ -50,7 +54,7 @@ class Listening:
         heard_s = loop.time()
         while True:
             entry = self._books[failures % len(self._books)]
-            why = self._why = "it ended the stream"
+            why = self._why = "the server closed the stream"
             try:
                 async for line in self._connected(entry, path):
                     failures, pause_s, heard_s = 0, self._patience.pause_s, loop.time()
@@ -65,12 +69,12 @@ class Listening:
                 why = error.message
             failures += 1
             if loop.time() - heard_s > self._patience.unreachable_s:
-                raise Unreachable(f"The books do not answer: {why}")
+                raise Unreachable(f"The books service did not respond: {why}")
             await asyncio.sleep(pause_s)
             pause_s = min(self._patience.pause_s_max, 2 * pause_s)
 
     async def _connected(self, entry: EndpointEntry, path: str) -> AsyncIterator[LineAnswer | None]:
-        """One connection's events; None for a sign of life."""
+        """Yield the history lines from one connection, and None for each heartbeat."""
         headers = {"Accept": "text/event-stream"}
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
@@ -90,12 +94,14 @@ class Listening:
 async def _events(
     content: "aiohttp.StreamReader", node: str
 ) -> AsyncIterator[tuple[str, bytes, str]]:
-    """(kind, data, id) of each event; the id is empty if it has none."""
+    """Parse server-sent events and yield (type, data, id) for each. The id is empty if the event
+    has none.
+    """
     kind, place, data, size, rest = "", "", list[bytes](), 0, b""
     async for piece in content.iter_any():
         size += len(piece)
         if size > EVENT_BYTES_MAX:
-            raise Untrusted(f"{node} sends an event without an end")
+            raise Untrusted(f"{node} sent an event that exceeds the size limit")
         *lines, rest = (rest + piece).split(b"\n")
         for raw in lines:
             name, _, value = raw.rstrip(b"\r").partition(b":")

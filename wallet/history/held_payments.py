@@ -1,7 +1,8 @@
-"""What waits for a person, as the books list it and as nodes prove it.
+"""Held payments, as listed by the books service and proven by the nodes.
 
-The books say which payments there are and what their payers usually do. Who pays how much to whom is read from the signed bytes in a verified
-receipt, so books that lie cannot make an officer let another payment go than he sees.
+The books service supplies the list and each payer's typical activity. The payer, payee and amount
+come from the signed bytes in a verified receipt, so a dishonest books service cannot trick a
+reviewer into releasing a different payment.
 """
 
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from tallystick.wallet.transport.responses import HexText, Text
 
 
 class NamedAnswer(Struct, frozen=True):
-    """Of a payment, what names it."""
+    """The fields that identify a payment in a response of the books service."""
 
     id: HexText
     payer: PartyAnswer
@@ -64,7 +65,9 @@ class CasesAnswer(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Usual:
-    """What the payer sent of the asset in the days before, as the books say."""
+    """The payer's recent activity in the payment's asset, as reported by the books service. It is
+    not verified.
+    """
 
     payments: int
     days: int
@@ -79,14 +82,14 @@ class PayerActivity:
 
     asset: str
     payments: int
-    """Settled payments."""
+    """The number of settled payments."""
     total: Decimal
     to_this_payee: int
     to_this_payee_total: Decimal
     is_partial: bool
     """True if there are more settled payments than were counted."""
     held: int
-    """Later payments that are also held."""
+    """The number of later payments that are also held."""
     held_total: Decimal
 
 
@@ -106,17 +109,21 @@ def activity_of(answer: ActivityAnswer) -> PayerActivity:
 
 @dataclass(frozen=True, slots=True)
 class WaitingPayment:
-    """A payment that waits for a person. `Wallet.let_go`, `deny` and `cancel` take it as it is."""
+    """A payment that is held for manual review. Pass it to `Wallet.release`, `deny` or `cancel`."""
 
     outcome: Interim
-    """Verified: its `payment` says who pays how much to whom, its `findings` which rule asked, for the payer's bank."""
+    """The verified interim outcome. Its `payment` gives the payer, payee and amount. For the
+    payer's bank, its `findings` show which rule caused the hold.
+    """
     since_ms: int
     until_ms: int
-    """Without a decision the money is free again then. In milliseconds since 1970, like `since_ms`."""
+    """When the hold expires and the funds are returned, in milliseconds since the Unix epoch like
+    `since_ms`.
+    """
     reference: str
-    """What the payer's bank calls it; empty for none."""
+    """The reference that the payer's bank gave the payment, or an empty string."""
     let_go_by: tuple[bytes, ...]
-    """Accounts that have agreed already, where it takes two."""
+    """The reviewers who have already approved the release, if it requires dual approval."""
     usual: Usual | None
     since_held: tuple[PayerActivity, ...] | None = None
     """The payer's later payments, by asset; None if the books service does not report them."""
@@ -125,12 +132,12 @@ class WaitingPayment:
 
     @property
     def digest(self) -> TxDigest:
-        """What a decision names."""
+        """The payment's digest, which identifies it in a decision."""
         return self.outcome.reference.digest
 
     @property
     def payment(self) -> Payment | None:
-        """Who pays how much to whom."""
+        """The payer, payee, amount and asset."""
         return self.outcome.payment
 
     def __str__(self) -> str:

@@ -1,12 +1,14 @@
-"""Payments as they come in, each with its verified receipt.
+"""A stream of incoming payments, each with its verified receipt.
 
-    async for payment in wallet.incoming():             # from now on, for ever
+    async for payment in wallet.incoming():    # starts at the first iteration
         ...
-    async with wallet.incoming() as payments:           # from this line on, whatever happens before the first look
+
+    async with wallet.incoming() as payments:  # starts here, so no later payment is missed
         ...
         payment = await anext(payments)
 
-The books only say where to look: what an app gets is what the receipt proves (`receipt_checks`), and each payment once.
+The books service only locates the payments. The application gets what each receipt proves, and gets
+each payment once.
 """
 
 import logging
@@ -27,12 +29,14 @@ log = logging.getLogger("tallystick.wallet")
 
 
 def stream_path(account: "AccountId") -> str:
-    """Where the books tell what happens to an account."""
+    """Return the URL path of an account's event stream."""
     return f"/v1/accounts/{account.hex()}/stream"
 
 
 class Incoming:
-    """An iterator over payments that may still come. Closed by `async with`, or by `aclose`."""
+    """An endless asynchronous iterator over incoming payments. Close it with `async with` or
+    `aclose`.
+    """
 
     def __init__(
         self,
@@ -40,7 +44,13 @@ class Incoming:
         newest: Callable[[], Awaitable[str]],
         after: str | None,
     ) -> None:
-        """`begin` gives what stands behind a place; `newest` is the place of this moment."""
+        """Create a stream. Applications use `Wallet.incoming` instead.
+
+        Args:
+            begin: Opens a stream of the payments after a position.
+            newest: Returns the current position.
+            after: The starting position, or None to start at the current one.
+        """
         self._begin = begin
         self._newest = newest
         self._after = after
@@ -48,8 +58,11 @@ class Incoming:
 
     @property
     def place(self) -> str | None:
-        """Where to go on after a restart: the last payment's place, and before the first one that of the moment in which `async with` or the
-        loop began. None before that, if no place was given."""
+        """The position to resume from after a restart.
+
+        It is the last payment's position or, before the first payment, the position at which the
+        stream started. It is None until the stream starts, unless `after` was given.
+        """
         return self._after
 
     async def __aenter__(self) -> Self:
@@ -72,14 +85,15 @@ class Incoming:
         except StopAsyncIteration:
             raise
         except BaseException:
-            # An error or a time-out has ended the stream. Whoever asks again goes on from the same place, and does not hear "no more".
+            # An error or timeout ended the generator. Drop it, so that the next call resumes from
+            # the same position instead of stopping the iteration.
             self._payments = None
             raise
         self._after = payment.place
         return payment
 
     async def aclose(self) -> None:
-        """End the stream."""
+        """Close the stream."""
         if self._payments is not None:
             await self._payments.aclose()
 
@@ -93,8 +107,12 @@ async def incoming(
     receipts: bool,
     min_height: int = 0,
 ) -> AsyncGenerator[Entry]:
-    """What comes into an account behind the place `after`, None: from now on. `Untrusted` if the books tell a payment that no receipt
-    proves. What they tell once more, or from before that place, is passed over: each payment is given once."""
+    """Yield the payments into an account after the position `after`, or from now on if that is
+    None.
+
+    Duplicates and earlier entries are skipped, so each payment is yielded once. Raises `Untrusted`
+    if a payment does not match its receipt.
+    """
     query = {"receipts": "true" if receipts else "", "min_height": min_height}
     text = urlencode({name: value for name, value in query.items() if value})
     path = stream_path(account) + (f"?{text}" if text else "")

@@ -1,4 +1,5 @@
-"""Decodes history lines so that an entry of a later release never stops a reader.
+"""Decodes history lines in a forward-compatible way, so that an entry from a newer release never
+stops a reader.
 
 Unknown fields are ignored, and an optional field with an unknown shape is treated as absent. If a
 required field cannot be decoded, the line gets the status `unknown` and moves no money.

@@ -1,6 +1,8 @@
-"""Remembers which requests an app has made or named, so that each payment comes with the order's own reference.
+"""Caches an application's payment requests, so that each incoming payment can carry its order
+reference.
 
-The ledger and the books hold commitments only. Not here: whether the order is paid, which the app's database decides (`PaymentRequest.verdict`).
+The ledger and the books service store only commitments. The application's database decides whether
+an order is paid; see `PaymentRequest.verdict`.
 """
 
 from collections import OrderedDict
@@ -11,26 +13,30 @@ from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.history.entries import Entry
 
 ORDERS_MAX: Final = 100_000
-"""Requests that are remembered, about 60 MB; the oldest go first. Their payments still carry the commitment."""
+"""Maximum number of cached requests, about 60 MB. The oldest are evicted first; their payments
+still carry the commitment.
+"""
 
 
 class Orders:
-    """The requests of one wallet, by their commitment."""
+    """One wallet's payment requests, indexed by commitment."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[bytes, PaymentRequest] = OrderedDict()
 
     def add(self, request: PaymentRequest) -> None:
-        """Know this request from now on."""
+        """Add a payment request to the cache, and evict the oldest one if the cache is full."""
         self._known[request.commitment] = request
         if len(self._known) > ORDERS_MAX:
             self._known.popitem(last=False)
 
     def find(self, commitment: bytes) -> PaymentRequest | None:
-        """The request of this commitment, None if it is not known here."""
+        """Return the cached payment request with this commitment, or None."""
         return self._known.get(commitment)
 
     def named(self, entry: Entry) -> Entry:
-        """The entry with its order's reference, if the request is known."""
+        """Return the entry with `order` set to its payment request's reference, if that request is
+        cached.
+        """
         found = self._known.get(entry.request) if entry.request else None
         return entry if found is None else replace(entry, order=found.reference)

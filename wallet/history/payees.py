@@ -1,6 +1,6 @@
-"""A bank's directory of payees, as its books keep it: asked and changed by a wallet.
+"""Client for a bank's payee directory in the books service.
 
-Whom a text means is for people to decide where the books name several (`Meant.account`).
+If a search matches several accounts, `Meant.account` is None and the user must choose.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 TEXTS_MAX: Final = 250
-"""Texts in one request, whose answer may name five payees for each."""
+"""Maximum search terms per request. The response may list five payees for each."""
 ANSWER_S: Final = 30.0
-"""What the books may take for thousands of payees."""
+"""Request timeout in seconds, long enough for thousands of payees."""
 
 
 class KnownPayee(Struct, frozen=True):
-    """An entry of the directory."""
+    """An entry in the payee directory."""
 
     id: HexText
     name: Text
@@ -44,30 +44,35 @@ class KnownPayee(Struct, frozen=True):
 
     @property
     def account(self) -> AccountId:
+        """The payee's ledger account."""
         return AccountId(bytes.fromhex(self.party.account))
 
     @property
     def own(self) -> str:
-        """What tells him from others of his name: his IBAN, or his number at a bank."""
+        """The identifier that distinguishes payees with the same name: the IBAN, or the BIC and
+        account number.
+        """
         return self.iban or f"{self.bic} {self.number}".strip()
 
 
 class Meant(Struct, frozen=True):
-    """Whom a text means."""
+    """The payees that match one search term."""
 
     payees: tuple[KnownPayee, ...]
     fault: Text = ""
-    """What is wrong with the text itself, such as an IBAN's check digits."""
+    """The error in the search term itself, such as wrong IBAN check digits. Empty if there is
+    none.
+    """
 
     @property
     def account(self) -> AccountId | None:
-        """The one account that is meant; None if there is none, or more than one."""
+        """The matching account, or None if no account or several accounts match."""
         accounts = {each.account for each in self.payees}
         return accounts.pop() if len(accounts) == 1 else None
 
 
 class WrongPayee(Struct, frozen=True):
-    """Why a payee cannot be added."""
+    """The reason why a payee cannot be added to the directory."""
 
     place: int
     field: Text
@@ -75,7 +80,7 @@ class WrongPayee(Struct, frozen=True):
 
 
 class AddedPayees(Struct, frozen=True):
-    """What came of adding payees. With anything in `wrong`, nothing was changed."""
+    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
 
     added: int
     known: int
@@ -97,13 +102,25 @@ class _Removed(Struct, frozen=True):
 
 
 class Payees:
-    """The directory of the bank whose token this wallet has."""
+    """The payee directory of the token's bank, available as `wallet.books.payees`."""
 
     def __init__(self, books: Endpoints) -> None:
         self._books = books
 
     async def listed(self, *, ended: bool = False) -> list[KnownPayee]:
-        """All entries, the newest first. `ended`: also what was replaced or removed."""
+        """List the entries of the payee directory.
+
+        Args:
+            ended: Whether to include entries that were replaced or removed.
+
+        Returns:
+            The entries, newest first.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
         found: list[KnownPayee] = []
         path = "/v1/payees?ended=" + ("true" if ended else "false")
         page = await self._call("GET", path, None, _Listed)
@@ -113,7 +130,19 @@ class Payees:
         return [*found, *page.payees]
 
     async def find(self, texts: Sequence[str]) -> dict[str, Meant]:
-        """Whom each text means: a name, an IBAN, or a bank and a number there."""
+        """Search the payee directory.
+
+        Args:
+            texts: The search terms. Each is a name, an IBAN, or a bank and an account number.
+
+        Returns:
+            The matches for each search term.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
         meant: dict[str, Meant] = {}
         for some in _batched(list(dict.fromkeys(texts))):
             answer = await self._call("POST", "/v1/payees/find", {"texts": some}, _Found)
@@ -123,17 +152,42 @@ class Payees:
     async def add(
         self, payees: Sequence[Mapping[str, str]], *, replace: bool = False, check: bool = False
     ) -> AddedPayees:
-        """Put up to 10,000 payees into the directory, all of them or none: each with `name`, `account`, and `iban`, or `bic` and `number`.
-        `check` only says what would come of it."""
+        """Add up to 10,000 payees to the directory atomically.
+
+        Args:
+            payees: Mappings with the keys `name`, `account`, and either `iban` or both `bic` and
+                `number`.
+            replace: Whether to replace existing entries that conflict with the new ones.
+            check: Report the result without changing anything.
+
+        Returns:
+            The numbers of added, already known and replaced payees, and any validation errors.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
         body = {"payees": list(payees), "replace": replace, "check": check}
         return await self._call("POST", "/v1/payees", body, AddedPayees)
 
     async def remove(self, id_: str) -> None:
-        """Remove the entry with this id."""
+        """Remove an entry from the payee directory.
+
+        Args:
+            id_: The entry's `KnownPayee.id`.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
         await self._call("DELETE", f"/v1/payees/{id_}", None, _Removed)
 
     async def _call(self, method: str, path: str, document: Any, shape: type[T]) -> T:
-        """The first answer that books give. Each request may come twice: what is there already is known, and not added again."""
+        """Send a request to each books instance in turn and return the first response. Retries are
+        safe, because existing entries are not added again.
+        """
         body = None if document is None else msgspec.json.encode(document)
         if not self._books.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
@@ -145,7 +199,7 @@ class Payees:
                 if answer.status != 200:
                     raise problem_of(answer)
                 return read_json(answer, shape)
-        raise Unreachable("no books answer")
+        raise Unreachable("the books service did not respond")
 
 
 def _batched(values: Sequence[T]) -> "Iterator[list[T]]":

@@ -1,7 +1,8 @@
-"""Holds what the books say of a payment against its receipt.
+"""Verifies history entries from the books service against their receipts.
 
-Decided here: an app gets the receipt's place, time, accounts, amount, asset, id and outcome, and an error if the books told another one. What no
-receipt holds stays the books' word: the balance afterwards, the other bank's name, and what the payer's bank has noted.
+The position, time, accounts, amount, asset, id and outcome come from the receipt, and a mismatch
+raises an error. Fields that no receipt contains remain unverified: the resulting balance, the other
+bank's name and the notes of the payer's bank.
 """
 
 from contextlib import suppress
@@ -57,11 +58,11 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         raise Denied(
             "The books service returned no receipt for this token.",
             RejectReason.FORBIDDEN,
-            hint="A token bound to accounts gets receipts from protocol level 2 on: "
-            "upgrade the network, or pass receipts=False.",
+            hint="Tokens that are bound to accounts get receipts only from protocol level 2. "
+            "Upgrade the network, or pass receipts=False.",
         )
-    outcome = checker.receipt_of_place("the books", line.receipt)
-    receipt = present(outcome.receipt, "a proven line without its receipt")
+    outcome = checker.receipt_of_place("the books service", line.receipt)
+    receipt = present(outcome.receipt, "a proven history line has no receipt")
     told = entry_of(line, receipt)
     if later_kind(receipt.transaction) is not None:
         return _unknown(told)
@@ -72,7 +73,8 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         return _unknown(told)
     wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
     raise Untrusted(
-        f"the books told a payment that its receipt does not prove: {', '.join(wrong) or 'another one'}"
+        "the books service returned a payment that does not match its receipt: "
+        f"{', '.join(wrong) or 'another one'}"
     )
 
 
@@ -80,8 +82,8 @@ def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnsw
     """Return the payment that the receipt of an unrecognised line proves, else an unknown entry."""
     told = entry_of(line)
     with suppress(Untrusted):
-        outcome = checker.receipt_of_place("the books", line.receipt)
-        receipt = present(outcome.receipt, "a proven line without its receipt")
+        outcome = checker.receipt_of_place("the books service", line.receipt)
+        receipt = present(outcome.receipt, "a proven history line has no receipt")
         true = _as_proven(replace(told, receipt=receipt), outcome, account)
         if true.place == told.place and receipt.outcome.cause in _CAUSES:
             return _named(true, decode(receipt.transaction))
@@ -94,7 +96,9 @@ def _unknown(entry: Entry) -> Entry:
 
 
 def _named(entry: Entry, signed: Transaction) -> Entry:
-    """The entry with what its payer has signed that it names. Whether it gives back a payment of this account, the books say."""
+    """Set an entry's `request` and `refunds` from the signed transaction. The books service is
+    trusted on whether it refunds a payment of this account.
+    """
     named = named_by(signed)
     place = refunded(named)
     if place is None:
@@ -103,16 +107,21 @@ def _named(entry: Entry, signed: Transaction) -> Entry:
 
 
 def check_period(statement: "ProvenStatement", period: str, zone: str, reached: int) -> None:
-    """`Untrusted` unless a verified statement covers the whole of a year, month or day in this time zone, or all of it up to the height `reached`."""
+    """Raise `Untrusted` unless a verified statement covers the whole period in the given time zone,
+    or all of it up to the height `reached`.
+    """
     first, last = (statement.records[at].block.header for at in (0, -1))
     try:
         where = UTC if zone == "UTC" else ZoneInfo(zone)
     except (LookupError, ValueError, OSError):
-        sentence = f"this machine does not know the time zone of the books, {zone!r}"
-        raise BadFile(sentence, hint="Install its time zones: `pip install tzdata`.") from None
+        sentence = f"the books service's time zone {zone!r} is not installed on this machine"
+        raise BadFile(
+            sentence, hint="Install the time zone database: `pip install tzdata`."
+        ) from None
     with refusing():
         begin_ms, end_ms = (midnight_ms(day, where) for day in days_of(period))
-    # Before block 1 nobody can be paid, and nothing is certified that a statement could begin with.
+    # No payment precedes block 1, and there is no earlier certified state for a statement to start
+    # from.
     begins = first.height == 1 and not contents_of(statement.records[0].value).balances
     if (begins or first.time_ms < begin_ms) and (
         last.time_ms >= end_ms or 0 < reached <= last.height
@@ -120,22 +129,24 @@ def check_period(statement: "ProvenStatement", period: str, zone: str, reached: 
         return
     times = (datetime.fromtimestamp(each.time_ms // 1000, where) for each in (first, last))
     covers = " to ".join(f"{each:%Y-%m-%d %H:%M}" for each in times)
-    raise Untrusted(f"the books gave a statement of {covers}, which is not all of {period}")
+    raise Untrusted(
+        f"the books service returned a statement for {covers}, which does not cover all of {period}"
+    )
 
 
 def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
-    """The entry with all that the receipt says of it."""
+    """Return the entry with every field that the receipt proves replaced by the proven value."""
     receipt, payment = outcome.receipt, outcome.payment
     if receipt is None or payment is None or account not in (payment.payer, payment.payee):
-        raise Untrusted("the books told another account's payment")
+        raise Untrusted("the books service returned another account's payment")
     settled = isinstance(outcome, Settled)
     came = settled and payment.payee == account
     if not came and payment.payer != account:
-        raise Untrusted("the books told another account's payment")
+        raise Untrusted("the books service returned another account's payment")
     issued = isinstance(decode(receipt.transaction), Issue)
     other = payment.payer if came else payment.payee
     reason = None if isinstance(outcome, Settled) else outcome.reason
-    # An asset that does not exist has no decimal places to compare amounts by.
+    # An unknown asset has no decimal places, so the amounts cannot be compared.
     amount = told.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
     place = receipt.outcome
     return replace(
@@ -155,10 +166,10 @@ def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> 
 
 
 def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
-    """Return the change of the payer's balance.
+    """Return the change in the payer's balance for an outcome.
 
-    A hold reserves the amount at once. Its release changes nothing more, and any other end returns
-    the amount.
+    A hold reserves the amount immediately. A release then changes nothing, and any other ending
+    returns the amount.
     """
     if isinstance(outcome, Settled | Interim):
         return 0 * amount if was_held else -amount
@@ -166,7 +177,9 @@ def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -
 
 
 def _reason(reason: RejectReason | None, told: Entry) -> str:
-    """Return the receipt's reason code, unless it is hidden from the token or has no name here."""
+    """Return the receipt's reason code, unless it is hidden from the token or unknown to this
+    release.
+    """
     if reason is None:
         return ""
     return reason.code if told.reason and reason.number in BY_NUMBER else told.reason

@@ -1,4 +1,4 @@
-"""Saves a statement of any length to a file, piece by piece: complete, or not there at all."""
+"""Streams a statement of any length to a file, and replaces the file atomically."""
 
 import os
 from collections.abc import AsyncIterator, Sequence
@@ -16,7 +16,7 @@ from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.tls import Credentials
 
 KINDS: Final = {".xlsx": "xlsx", ".csv": "csv", ".json": "json", ".jsonl": "jsonl"}
-"""Ending of the file → format."""
+"""Maps file extensions to statement formats."""
 
 
 async def save(
@@ -27,14 +27,16 @@ async def save(
     filters: Filters,
     file: Path,
 ) -> int:
-    """Write what the books answer into `file`, and return how many bytes that were. The file's ending chooses the format."""
+    """Download a statement from the books service to `file` and return its size in bytes. The file
+    extension selects the format.
+    """
     kind = KINDS.get(file.suffix.lower())
     if kind is None:
         raise BadFile(
-            f"{file}: a statement is a file that ends in {', '.join(KINDS)}",
-            hint=f"Say {file.with_suffix('.xlsx').name} instead: spreadsheets open it."
+            f"{file}: a statement's file name must end in one of {', '.join(KINDS)}",
+            hint=f"Use {file.with_suffix('.xlsx').name} to open it in a spreadsheet."
             if file.name
-            else "Name a file.",
+            else "Specify a file name.",
         )
     if not books:
         raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
@@ -48,7 +50,7 @@ async def save(
                 return await _written(content.iter_any(), file)
         except Unreachable as error:
             silence = error
-    raise silence or Unreachable("no books")
+    raise silence or Unreachable("no books service is configured")
 
 
 async def _written(pieces: AsyncIterator[bytes], file: Path) -> int:

@@ -1,4 +1,6 @@
-"""Opens one long answer of the books: a stream of events, or a statement of any length."""
+"""Opens a streaming HTTP response from the books service, such as an event stream or a long
+statement.
+"""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -15,7 +17,9 @@ if TYPE_CHECKING:
     import aiohttp
 
 QUIET_S: Final = 40.0
-"""The books say something every 15 s: after so long without a byte, the connection is gone."""
+"""Read timeout in seconds. The books service sends data at least every 15 s, so a longer silence
+means that the connection is dead.
+"""
 PROBLEM_BYTES_MAX: Final = 64 * 1024
 
 
@@ -27,8 +31,11 @@ async def opened(
     patience: Timeouts,
     headers: Mapping[str, str],
 ) -> "AsyncIterator[aiohttp.StreamReader]":
-    """The body of a 200 answer, to be read piece by piece. What the books say against it is raised; `Unreachable` if they are silent, also
-    in the middle."""
+    """Send a GET request and yield the body of its HTTP 200 response as a stream.
+
+    An error response is raised as its `WalletError`. Raises `Unreachable` if the connection fails
+    or stalls, even mid-stream.
+    """
     import aiohttp
 
     try:
@@ -49,7 +56,7 @@ async def opened(
             if response.status != 200:
                 body = await response.content.read(PROBLEM_BYTES_MAX)
                 answer = HttpAnswer(entry.name, response.status, response.content_type, body)
-                read_json(answer, dict[str, Any])  # raises what the problem says
+                read_json(answer, dict[str, Any])  # Raises the error in the problem details.
             yield response.content
     except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
         raise Unreachable(f"{entry.name}: {str(error) or type(error).__name__}") from None

@@ -1,9 +1,10 @@
-"""Reads and writes key files that every Ethereum wallet opens: Web3 secret storage, version 3 (scrypt or PBKDF2,
+"""Reads and writes Ethereum keystores: Web3 Secret Storage version 3 (scrypt or PBKDF2,
 AES-128-CTR, Keccak MAC).
 
-Decided here: how much work a stranger's file may cause, which is checked *before* any memory is spent, and that
-every bad file gives the same error. eth-keyfile makes the files. It takes 0.5 s to import, so usual files are opened without it.
-Files have mode 0600, and are overwritten only if the caller says so.
+The key derivation cost of an untrusted file is checked before any memory is allocated, and every
+invalid file produces the same error. eth-keyfile creates keystores. It takes 0.5 s to import, so
+common files are decrypted without it. Files are written with mode 0600 and overwritten only on
+request.
 """
 
 import contextlib
@@ -24,42 +25,51 @@ from tallystick.wallet.keys import keystore_v1
 from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX: Final = 64 * 1024
-"""A keystore has about 500 bytes."""
+"""Maximum keystore size. A typical file has about 500 bytes."""
 
 OPENINGS_MAX: Final = 64
-"""Opening brackets and braces in a file; a keystore has 4. This limits the nesting, which no typed decoder does
-here."""
+"""Maximum number of opening brackets and braces; a keystore has 4. This limits nesting depth, since
+the file is decoded without a schema.
+"""
 
 SCRYPT_MEMORY_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Limit for 128·N·r; the common N = 262,144, r = 8 needs 256 MiB."""
+"""Limit for 128·N·r. The common parameters N = 262,144 and r = 8 need 256 MiB."""
 
 SCRYPT_WORK_MAX: Final = 2**24
-"""Limit for N·r·p; the common file has 2**21 and takes 1 s, this much takes about 8 s."""
+"""Limit for N·r·p. A typical file has 2**21 and takes 1 s; the limit takes about 8 s."""
 
 PBKDF2_ROUNDS_MAX: Final = 10_000_000
-"""The common file has 262,144 to 1,000,000 rounds; this many take about 5 s."""
+"""Limit for PBKDF2 rounds, which takes about 5 s. Typical files use 262,144 to 1,000,000."""
 
 SALT_BYTES_MAX: Final = 1_024
 CIPHERTEXT_BYTES: Final = 32
-"""Longest ciphertext. It may be shorter, since some programs leave out a key's leading zeros."""
+"""Maximum ciphertext length. It can be shorter, because some tools omit a key's leading zeros."""
 PASSWORD_BYTES_MAX: Final = 1_024
 
 SCRYPT_N: Final = 2**18
 SCRYPT_N_FAST: Final = 2**12
-"""For tests and demonstrations: 4 MiB and a few milliseconds; the file is then only as safe as its password."""
+"""The scrypt cost for tests and demos: 4 MiB and a few milliseconds. It barely slows down password
+guessing.
+"""
 
 _FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
-"""Unicode has several forms for one text: an umlaut is one character or two, a space may be a non-breaking one."""
+"""Unicode normalization forms to try. An umlaut can be one code point or two, and a space can be
+non-breaking.
+"""
 
-_HEX_HINT = "bytes.fromhex(…) makes bytes of hex; `LocalSigner.from_keystore` opens a key file."
+_HEX_HINT = (
+    "Convert hex with bytes.fromhex(…), or open a key file with `LocalSigner.from_keystore`."
+)
 _SENTENCE = (
-    "The keystore cannot be opened: wrong password, or not an unchanged keystore of version 3."
+    "Cannot decrypt the keystore: the password is wrong, or the file is not a valid version 3 "
+    "keystore."
 )
 
 
 def encrypt(private_key: bytes, password: str, fast: bool = False) -> dict[str, Any]:
-    """Return a keystore document with the 32-byte `private_key`. `fast` makes passwords cheap to guess, and is for
-    tests."""
+    """Encrypt a 32-byte private key and return the keystore document. `fast` weakens the key
+    derivation and is meant for tests.
+    """
     check_private_key(private_key)
     secret = _password_bytes(password)
     rounds = SCRYPT_N_FAST if fast else SCRYPT_N
@@ -70,11 +80,13 @@ def encrypt(private_key: bytes, password: str, fast: bool = False) -> dict[str, 
 
 
 def decrypt(document: Mapping[str, Any], password: str) -> bytes:
-    """Return the 32-byte private key. Raises `BadKeystore`, always with the same sentence, if the file or password is
-    wrong.
+    """Decrypt a keystore document and return the 32-byte private key.
 
-    A password with letters other than a to z has several Unicode forms, and systems differ in which one they type.
-    Each is tried, within the bounds of one keystore's work.
+    Systems encode non-ASCII passwords in different Unicode forms. Each form is tried, within the
+    cost limit for one keystore.
+
+    Raises:
+        BadKeystore: The file or the password is wrong. The message is the same in both cases.
     """
     forms = password_forms(password)
     try:
@@ -86,8 +98,9 @@ def decrypt(document: Mapping[str, Any], password: str) -> bytes:
             opened = _opened(checked, secret)
         except Exception:  # noqa: BLE001, S112  # eth-keyfile raises many types; each means the same here
             continue
-        private_key = opened.rjust(32, b"\0")  # geth of 2016 left out leading zeros
-        # The MAC does not cover the IV: with a changed IV the file gives another key, and only the address shows it.
+        private_key = opened.rjust(32, b"\0")  # In 2016, geth omitted leading zeros.
+        # The MAC does not cover the IV. A modified IV yields a different key, which only the
+        # address reveals.
         with contextlib.suppress(BadKeystore):
             check_private_key(private_key)
             if address_of(document) in ("", address_of_key(private_key)):
@@ -96,10 +109,14 @@ def decrypt(document: Mapping[str, Any], password: str) -> bytes:
 
 
 def password_forms(password: str) -> list[bytes]:
-    """Return the forms of a password to try: as it is, then without the mark and line end that a file adds, then as
-    other systems type or save the same letters."""
+    """Return the password variants to try: unchanged, without a byte order mark and line ending,
+    and in each Unicode normalization form.
+    """
     if not isinstance(password, str):
-        raise BadKeystore(f"A password is text, not {kind_of(password)}.", hint="Decode the bytes.")
+        raise BadKeystore(
+            f"The password must be a string, not {kind_of(password)}.",
+            hint="Decode the bytes first.",
+        )
     as_it_is = _password_bytes(password)
     bare = password.removeprefix("\ufeff").rstrip("\r\n")
     others = (unicodedata.normalize(form, bare).encode() for form in _FORMS)
@@ -107,37 +124,42 @@ def password_forms(password: str) -> list[bytes]:
 
 
 def _tries(kdfparams: Mapping[str, Any]) -> int:
-    """Return how many forms of a password may be tried: together they may cost as much work as one keystore."""
+    """Return how many password variants can be tried within the cost limit for one keystore."""
     if "c" in kdfparams:
         return PBKDF2_ROUNDS_MAX // int(kdfparams["c"])
     return SCRYPT_WORK_MAX // int(kdfparams["n"] * kdfparams["r"] * kdfparams["p"])
 
 
 def check_private_key(private_key: bytes) -> None:
-    """Raise `BadKeystore` unless these are 32 bytes that form a secp256k1 private key (neither zero nor beyond the
-    order)."""
+    """Raise `BadKeystore` unless the value is a valid 32-byte secp256k1 private key (nonzero and
+    below the curve order).
+    """
     from coincurve import PrivateKey
 
     if not isinstance(private_key, bytes):
-        raise BadKeystore(f"A private key is 32 bytes, not {kind_of(private_key)}.", hint=_HEX_HINT)
+        raise BadKeystore(
+            f"The private key must be 32 bytes, not {kind_of(private_key)}.", hint=_HEX_HINT
+        )
     if len(private_key) != 32:
-        raise BadKeystore("A private key has 32 bytes.")
+        raise BadKeystore("The private key must be exactly 32 bytes.")
     try:
         PrivateKey(private_key)
     except ValueError:
-        raise BadKeystore("These 32 bytes are not a private key of secp256k1.") from None
+        raise BadKeystore("The 32 bytes are not a valid secp256k1 private key.") from None
 
 
 def save(path: Path, document: Mapping[str, Any], *, force: bool = False) -> None:
-    """Write a keystore (mode 0600), completely or not at all. Raises `FileExistsError` if the file exists, unless
-    `force`."""
+    """Write a keystore atomically with mode 0600. Raise `FileExistsError` if the file exists and
+    `force` is False.
+    """
     content = msgspec.json.format(msgspec.json.encode(document), indent=2) + b"\n"
     write_private(path, content, force=force)
 
 
 def write_private(path: Path, content: bytes, *, force: bool = False) -> None:
-    """Write a file that only its owner may read, completely or not at all. Raises `FileExistsError` if it exists,
-    unless `force`."""
+    """Write a file atomically with mode 0600. Raise `FileExistsError` if it exists and `force` is
+    False.
+    """
     try:
         _write_private(path, content, force)
     except PermissionError as error:
@@ -155,15 +177,16 @@ def _write_private(path: Path, content: bytes, force: bool) -> None:
         if force:
             beside.replace(path)
         else:
-            os.link(beside, path)  # fails if the name exists, even since a moment ago
+            os.link(beside, path)  # Fails atomically if the path already exists.
     finally:
         beside.unlink(missing_ok=True)
     sync_folder(path.parent)
 
 
 def load(path: Path) -> dict[str, Any]:
-    """Return the document in a file, still encrypted. Raises `BadKeystore` if it is not one JSON object of
-    reasonable size."""
+    """Read a keystore file without decrypting it. Raise `BadKeystore` unless it is a JSON object
+    within the size limits.
+    """
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -181,8 +204,9 @@ def load(path: Path) -> dict[str, Any]:
 
 
 def address_of_key(private_key: bytes) -> str:
-    """Return the Ethereum address of a private key: 40 hex digits, the last 20 bytes of the public point's Keccak
-    hash."""
+    """Return a private key's Ethereum address as 40 hex digits: the last 20 bytes of the Keccak
+    hash of the public key.
+    """
     from coincurve import PublicKey
     from sha3 import keccak_256
 
@@ -192,7 +216,7 @@ def address_of_key(private_key: bytes) -> str:
 
 
 def address_of(document: Mapping[str, Any]) -> str:
-    """Return the Ethereum address that the file states, for display; empty if it states none."""
+    """Return the Ethereum address stored in a keystore, or an empty string if it has none."""
     address = document.get("address")
     return (
         address.lower().removeprefix("0x")
@@ -202,8 +226,12 @@ def address_of(document: Mapping[str, Any]) -> str:
 
 
 def _opened(checked: dict[str, Any], secret: bytes) -> bytes:
-    """Return the private key in a checked document, or raise for a wrong password. OpenSSL derives no keys with a large N and a small r,
-    as some old files have them: eth-keyfile opens these."""
+    """Decrypt a validated keystore and return the private key. Raise an exception if the password
+    is wrong.
+
+    Some old files use scrypt with a large N and a small r, which OpenSSL rejects. eth-keyfile
+    decrypts those.
+    """
     crypto = checked["crypto"]
     if checked["version"] == 1:
         return keystore_v1.opened(crypto, secret)
@@ -225,10 +253,10 @@ def _opened(checked: dict[str, Any], secret: bytes) -> bytes:
 
 
 def _library() -> ModuleType:
-    """Import eth-keyfile when it is first needed, and return it, without a side effect of that import on the process.
+    """Import eth-keyfile lazily and restore the recursion limit afterwards.
 
-    Its dependency py_ecc raises Python's recursion limit to 100,000. A decoder that follows nested brackets would
-    then overrun the C stack before the limit stops it.
+    Its dependency py_ecc raises Python's recursion limit to 100,000. With that limit, decoding
+    deeply nested JSON would overflow the C stack.
     """
     limit = sys.getrecursionlimit()
     from eth_keyfile import keyfile
@@ -241,16 +269,18 @@ def _password_bytes(password: str) -> bytes:
     try:
         secret = password.encode()
     except UnicodeEncodeError:
-        raise BadKeystore("The password is not text.") from None
+        raise BadKeystore("The password is not valid Unicode text.") from None
     if len(secret) > PASSWORD_BYTES_MAX:
-        raise BadKeystore(f"A password has at most {PASSWORD_BYTES_MAX} bytes.")
+        raise BadKeystore(f"The password must not exceed {PASSWORD_BYTES_MAX} bytes.")
     return secret
 
 
 def _checked(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the document in the one spelling that eth-keyfile reads, after checking every bound.
+    """Validate a keystore document against all limits and normalize it to the form that eth-keyfile
+    reads.
 
-    Old tools wrote `Crypto`, put `version` inside it, or wrote short or odd IVs.
+    Old tools wrote `Crypto` with a capital, nested `version` inside it, or wrote short or
+    odd-length IVs.
     """
     outer = {str(name).lower(): value for name, value in document.items()}
     crypto = {str(name).lower(): value for name, value in outer["crypto"].items()}

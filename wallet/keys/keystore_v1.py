@@ -1,6 +1,7 @@
-"""Key files of version 1, which geth wrote in 2014 and 2015: AES-128-CBC, its key a Keccak of the derived one.
+"""Decrypts version 1 keystores, which geth wrote in 2014 and 2015. They use AES-128-CBC with the
+Keccak hash of the derived key.
 
-`keys.keystore` has checked the bounds before, and gives the same error for all that is wrong.
+The `keystore` module validates the parameters first and maps every failure to one error.
 """
 
 import hashlib
@@ -8,11 +9,14 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 CIPHERTEXT_BYTES: Final = 48
-"""A key of 32 bytes and a block of padding."""
+"""A 32-byte key plus one block of padding."""
 
 
 def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
-    """The private key. `ValueError` for a wrong password. Parameters are checked already, bytes are hex."""
+    """Decrypt and return the private key. Raise `ValueError` if the password is wrong.
+
+    `crypto` must already be validated, with byte fields in hex.
+    """
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from cryptography.hazmat.primitives.padding import PKCS7
     from sha3 import keccak_256
@@ -31,7 +35,7 @@ def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
 
 
 def derived(crypto: Mapping[str, Any], secret: bytes) -> bytes:
-    """The 32 bytes that scrypt or PBKDF2 makes of the password, in files of every version."""
+    """Derive a 32-byte key from the password with scrypt or PBKDF2, for any keystore version."""
     params = crypto["kdfparams"]
     salt = bytes.fromhex(params["salt"])
     if crypto["kdf"] == "pbkdf2":

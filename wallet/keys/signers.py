@@ -1,6 +1,8 @@
-"""Signs transactions. A `Signer` holds one key and shows only its public half; `LocalSigner` keeps the secret in this process.
+"""Transaction signers. A `Signer` holds one key and exposes only the public key; `LocalSigner`
+keeps the private key in memory.
 
-Signatures are 64 bytes r‖s over an EIP-712 digest, RFC 6979 nonces, low s. Not here: what is signed (`wallet.core`).
+A signature is 64 bytes (r‖s) over an EIP-712 digest, with an RFC 6979 nonce and low s.
+`wallet.core` builds the data to sign.
 """
 
 import secrets
@@ -17,12 +19,24 @@ __all__ = ["LocalSigner", "Signer"]
 
 
 class LocalSigner:
-    """A secp256k1 key in memory. Its repr shows the public key; it cannot be pickled or copied by accident."""
+    """A signer that holds a secp256k1 private key in memory. It cannot be pickled or copied, and
+    its repr shows only the public key.
+
+    Attributes:
+        key: The compressed public key, 33 bytes.
+    """
 
     __slots__ = ("_secret", "key")
 
     def __init__(self, private_key: bytes) -> None:
-        """`BadKeystore` unless 32 bytes in 1 … n-1."""
+        """Create a signer from a private key.
+
+        Args:
+            private_key: The 32-byte secp256k1 private key.
+
+        Raises:
+            BadKeystore: The value is not 32 bytes, is zero, or is not below the curve order.
+        """
         from coincurve import PrivateKey
 
         keystore.check_private_key(private_key)
@@ -31,38 +45,82 @@ class LocalSigner:
 
     @classmethod
     def generate(cls) -> "LocalSigner":
-        """A new random key."""
+        """Generate a random key.
+
+        Returns:
+            A signer with the new key.
+        """
         while True:
             candidate = secrets.token_bytes(32)
             try:
                 return cls(candidate)
-            except BadKeystore:  # zero or beyond the order: once in 2**127 draws
+            # Zero or beyond the curve order, which happens once in 2**127 draws.
+            except BadKeystore:
                 continue
 
     @classmethod
     def from_keystore(cls, path: Path | str, password: str) -> "LocalSigner":
-        """The key of a file; `password` as text, as it was typed or as its file says it. `BadKeystore` if it cannot be opened."""
+        """Load a key from an Ethereum keystore file.
+
+        Args:
+            path: The path of the keystore.
+            password: The password, as typed or as read from a file. A byte order mark and a
+                trailing newline are tolerated.
+
+        Returns:
+            A signer with the decrypted key.
+
+        Raises:
+            BadKeystore: The file is unreadable or invalid, or the password is wrong.
+        """
         return cls(keystore.decrypt(keystore.load(Path(path)), password))
 
     @property
     def address(self) -> str:
-        """The key's Ethereum address, 40 hex digits: a name for people who use Ethereum's tools, not an account of ours."""
+        """The key's Ethereum address as 40 hex digits, for use with Ethereum tools. It is not a
+        ledger account id.
+        """
         return keystore.address_of_key(self._secret.secret)
 
     def sign(self, digest: TxDigest, transaction: Transaction | None = None) -> bytes:
-        """64 bytes r‖s; libsecp256k1 returns low s."""
+        """Sign a transaction digest.
+
+        Args:
+            digest: The 32-byte EIP-712 digest.
+            transaction: Ignored. Other signers can use it to display what they sign.
+
+        Returns:
+            The 64-byte signature r‖s, with low s.
+        """
         return bytes(self._secret.sign_recoverable(digest, hasher=None)[:64])
 
     def to_keystore(self, password: str, fast: bool = False) -> dict[str, object]:
-        """The key, encrypted."""
+        """Encrypt the key as a version 3 Ethereum keystore.
+
+        Args:
+            password: The password to encrypt it with.
+            fast: Use a cheap key derivation, which makes passwords easy to guess. For tests only.
+
+        Returns:
+            The keystore document, ready to be written as JSON.
+
+        Raises:
+            BadKeystore: The password is too long or is not valid Unicode.
+        """
         return keystore.encrypt(self._secret.secret, password, fast)
 
     def reveal(self) -> bytes:
-        """The 32 secret bytes, for an export that a person asked for."""
+        """Export the private key. Call this only at the user's explicit request.
+
+        Returns:
+            The 32-byte private key.
+        """
         return bytes(self._secret.secret)
 
     def __repr__(self) -> str:
         return f"LocalSigner(key={self.key.hex()}, secret=<redacted>)"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a signer is not pickled: its secret stays in this process")
+        raise TypeError(
+            "a signer cannot be pickled, because its private key must stay in this process"
+        )

@@ -1,8 +1,8 @@
-"""Finds how much of a payment the bank's ISO 20022 gateway has returned with a pacs.004.
+"""Determines how much of a payment the bank's ISO 20022 gateway has returned with a pacs.004.
 
-A return counts against the same payment as refunds do. Its id follows from the payment's UETR.
-Before the gateway pays it, it reserves the amount with a marker (`core.marker_transactions`) under the
-payment's next refund id, so a concurrent refund cannot miss it.
+A return counts against the payment's refundable amount. Its id is derived from the payment's UETR.
+Before the gateway pays it, it reserves the amount with a marker transaction under the payment's
+next refund id, so a concurrent refund cannot miss it.
 """
 
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ class Returned(NamedTuple):
 
     settled_minor: int = 0
     pending_minor: int = 0
-    """Reserved or held, so it may still settle."""
+    """The amount that is reserved or held, and may still settle."""
 
 
 async def returned(
@@ -38,7 +38,7 @@ async def returned(
 
     Raises:
         Unreachable: Neither the nodes nor the books service can say whether a return exists.
-        NotTaken: With NOT_READY, if only the books service can say, and it is behind.
+        NotAccepted: With NOT_READY, if only the books service can say, and it is behind.
     """
     id_ = return_id_of(payment.id)
     if id_ is None:
@@ -57,7 +57,8 @@ async def returned(
         return Returned()
     try:
         found = await wallet.books.returned(wallet.account, payment.place)
-    except (Denied, NotFound):  # a token that may only submit, or books of an earlier release
+    # The token may only submit, or the books service is an older release.
+    except (Denied, NotFound):
         return Returned()
     except (Unreachable, NotAccepted):
         if proven is None:

@@ -1,8 +1,9 @@
-"""Gives a payment back at most once, and never more than came in.
+"""Refunds a payment idempotently, and never by more than its amount.
 
-Refunds of one payment stand in numbered places, each with an id that follows from the payment and the number. Whoever wants the next one
-has seen all before it and added them up, and the ledger takes each id once. Not here: the ids and names (`core.refund_ids`), whether an id was
-ever used (`submission.used_ids`).
+A payment's refunds form a numbered sequence, and each refund's id is derived from the payment and
+that number. A wallet adds up all earlier refunds before it uses the next id, and the ledger accepts
+each id only once. `core.refunds` derives the ids and names, and `UsedIds` looks up whether an id
+was used.
 """
 
 import re
@@ -36,17 +37,17 @@ from tallystick.wallet.payment_requests.request_payer import Settling, is_reserv
 from tallystick.wallet.reads.token_rights import reads_the_ledger
 
 PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2})?")
-"""A position, or a `webhook-id`, which adds a third number."""
+"""Matches a position, or a `webhook-id`, which has a third number."""
 INDEX_MAX: Final = 2**20 - 1
-"""Behind everything that a block did."""
+"""An index after every entry of a block."""
 REFUNDS_MAX: Final = 1_000
-"""Tries at giving back parts of one payment; each further one asks about all before it."""
+"""Maximum refund attempts per payment. Each attempt looks up all earlier ones."""
 
-NOT_OURS: Final = "only a payment that came in here can be refunded"
+NOT_OURS: Final = "only a payment that this account received can be refunded"
 NEW_NAME_HINT: Final = (
-    "To refund a further part, pass a new name (`name=`, or `--name`). Nothing was sent."
+    "To make another partial refund, pass a new name (`name=` or `--name`). Nothing was sent."
 )
-NOT_PROVEN: Final = "the books told a payment that no receipt proves: nothing was sent"
+NOT_PROVEN: Final = "the books service reported a payment that no receipt proves; nothing was sent"
 
 
 async def refund(
@@ -58,7 +59,7 @@ async def refund(
     timeout_s: float | None,
     may_wait: bool = False,
 ) -> Outcome:
-    """See `Wallet.refund`."""
+    """Implement `Wallet.refund`."""
     payment = await _proven(wallet, payment)
     await wallet._know(payment.asset)
     with refusing():
@@ -66,7 +67,8 @@ async def refund(
         wish_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
         height, index = place_from(payment.place)
         named = refund_name(height, index, _name(wallet, payment, name, request))
-    # A held refund counts as given, because its release needs no further step by the payee.
+    # A held refund counts as refunded, because the payee takes no further step before it is
+    # released.
     given_minor = number = 0
     last: Settled | Interim | None = None
     used: list[ReceiptOutcome] = []
@@ -89,14 +91,16 @@ async def refund(
                 last = last if isinstance(last, Interim) else found
             continue
         if last is not None and given_minor >= came_minor and wish_minor is None and not name:
-            return _repeated(last, may_wait)  # named refunds have returned all of it
+            return _repeated(last, may_wait)  # Named refunds already cover the full amount.
         part_minor = _part(wallet, payment, wish_minor, await left_minor())
         draft = _draft(wallet, payer, part_minor, payment.asset, id_, now_ms, named, may_wait)
         outcome = await _send(wallet, draft, timeout_s, may_wait)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
             return outcome
         # A concurrent refund took this id: count it, then use the next one.
-    raise NotSent(RejectReason.BAD_FIELD, f"a payment is refunded in at most {REFUNDS_MAX} parts")
+    raise NotSent(
+        RejectReason.BAD_FIELD, f"a payment cannot be refunded in more than {REFUNDS_MAX} parts"
+    )
 
 
 async def refunded_minor(
@@ -129,7 +133,7 @@ def _amount_minor(found: Settled | Interim) -> int:
     """Return the amount of an earlier refund. Guessing it could lead to refunding too much."""
     if later_kind(found.receipt.transaction) is not None:
         detail = (
-            "a later release has refunded this payment; upgrade tallystick to count that refund"
+            "a newer release has refunded this payment; upgrade tallystick to count that refund"
         )
         raise NotSent(RejectReason.BAD_FIELD, detail)
     return found.amount_minor or 0
@@ -166,7 +170,7 @@ async def _send(
         return await wallet.send_once(draft, timeout_s)
     try:
         return await wallet.send_once(draft, timeout_s, "ordered")
-    except OutcomeUnknown as unknown:  # a concurrent call may have sent the same refund
+    except OutcomeUnknown as unknown:  # A concurrent call may have sent the same refund.
         return await wallet._waiting_instead(unknown, draft)
 
 
@@ -180,11 +184,12 @@ def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
 async def _refunded(
     wallet: Settling, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
 ) -> ReceiptOutcome | None:
-    """The refund in this place, None if there was none yet."""
+    """Return the outcome of the refund with this id, or None if the id is unused."""
     try:
         return await outcome_under(wallet, id_, timeout_s)
     except Unreachable:
-        # Nobody remembers. No refund is older than its payment, so the ledger still refuses a second one of a recent payment.
+        # The id's history is unavailable. A refund is never older than its payment, so for a recent
+        # payment the ledger still rejects a duplicate.
         receipt = payment.receipt
         paid_ms = payment.time_ms if receipt is None else receipt.block.header.time_ms
         if is_reserved(wallet, paid_ms, now_ms):
@@ -193,7 +198,9 @@ async def _refunded(
 
 
 async def _proven(wallet: Settling, payment: Entry | str) -> Entry:
-    """Return the payment as its receipt has it: whoever is paid back must be who has paid, whatever the books say."""
+    """Return the payment as proven by its receipt, so that a dishonest books service cannot
+    redirect the refund.
+    """
     if isinstance(payment, str):
         return await _entry_at(wallet, payment)
     if payment.account != wallet.account:
@@ -208,17 +215,22 @@ async def _proven(wallet: Settling, payment: Entry | str) -> Entry:
 
 
 async def _entry_at(wallet: Settling, place: str) -> Entry:
-    """Return the account's payment at this place, with its verified receipt unless the nodes say that this token sees none."""
+    """Return the account's entry at a position. Its receipt is verified, unless the nodes confirm
+    that the token cannot read receipts.
+    """
     found = PLACE.fullmatch(place.strip())
     if found is None:
-        raise NotSent(RejectReason.BAD_FIELD, f"{place!r} is no place such as 48210-17")
+        raise NotSent(
+            RejectReason.BAD_FIELD,
+            f"{place!r} is not a valid position; expected a value such as 48210-17",
+        )
     height, index = int(found[1]), int(found[2])
     entry = await _look_up(wallet, height, index)
     if entry is None:
         await wallet.books.catch_up(wallet.account, height)
         entry = await _look_up(wallet, height, index)
     if entry is None:
-        raise NotFound(f"Nothing came into this account at {place}.")
+        raise NotFound(f"This account received no payment at position {place}.")
     return entry
 
 
@@ -235,21 +247,23 @@ async def _look_up(wallet: Settling, height: int, index: int) -> Entry | None:
 
 
 def _to_refund(wallet: Settling, payment: Entry) -> tuple[AccountId, int]:
-    """Whom to pay back, and how much came in, in minor units. By the receipt, where there is one."""
+    """Return the account to refund and the received amount in minor units."""
     if payment.account != wallet.account or payment.counterparty is None or not payment.received:
         raise Refused(RejectReason.BAD_FIELD, NOT_OURS)
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
 
 def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
-    """12 bytes that stand for the refund's name; nobody guesses it who has not seen the request."""
+    """Derive the 12-byte label for a refund's name. If the payment has a request, the label cannot
+    be guessed without it.
+    """
     secret = b""
     if payment.request and name:
         known = request or wallet.books.orders.find(payment.request)
         if known is None or known.commitment != payment.request:
             detail = (
-                "to name a refund, pass the text of the request that was paid "
-                "(`request=`, or `--request`)"
+                "a named refund requires the text of the payment request that was paid "
+                "(`request=` or `--request`)"
             )
             raise Refused(RejectReason.BAD_FIELD, detail)
         secret = known.secret
@@ -257,7 +271,9 @@ def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest |
 
 
 def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
-    """How much to give back now. `RefundTooLarge` if that is more than is left."""
+    """Return the amount to refund in minor units. Raise `RefundTooLarge` if it exceeds the
+    refundable amount.
+    """
     if left_minor <= 0 or (wish_minor or 0) > left_minor:
         left = wallet.terms.text(max(0, left_minor), payment.asset)
         raise RefundTooLarge(Decimal(left), payment.asset)
@@ -265,10 +281,12 @@ def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: 
 
 
 def _same(found: Settled | Interim, wish_minor: int, name: str) -> Settled | Interim:
-    """Return the refund that was made under the same name. `NotSent` if it was of another amount, such as a part where all the rest is meant."""
+    """Return the earlier refund with the same name. Raise `NotSent` if its amount differs, for
+    example if it was partial and the full remainder is requested now.
+    """
     if wish_minor == found.amount_minor:
         return found
     how = "under this name" if name else "without a name"
     held = " (held for manual review)" if isinstance(found, Interim) else ""
-    detail = f"{found.amount} {found.asset} were refunded {how} before{held}"
+    detail = f"{found.amount} {found.asset} was already refunded {how}{held}"
     raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

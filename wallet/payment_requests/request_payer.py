@@ -1,8 +1,10 @@
-"""Pays a request exactly once.
+"""Pays a payment request exactly once.
 
-Every attempt to pay a request has an id that follows from the request, the payer and the attempt's number. So two tabs, three workers or a
-process that was killed send the same ids, and the ledger takes each once. Only an attempt that was rejected leads to the next number.
-Not here: whether an id was ever used (`used_ids`), the text of a request (`core.payment_request`), giving back (`payment_requests.refunds`).
+Each attempt's id is derived from the request, the payer and the attempt number. Concurrent or
+restarted processes therefore send the same ids, and the ledger accepts each id only once. The
+number advances only after an attempt has ended without paying.
+
+`UsedIds` looks up whether an id was used, and `core.payment_request` defines the request format.
 """
 
 from collections.abc import Sequence
@@ -46,23 +48,26 @@ from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.verification.response_checks import Checker
 
 ATTEMPTS_MAX: Final = 1_000
-"""Of one payer at one request: each call looks at all rejected ones before it."""
+"""Maximum attempts per payer and request. Each call looks up all earlier rejected attempts."""
 LOOK_S: Final = 3.0
-"""How long to ask about an attempt where the answer only saves a line in the history."""
+"""Timeout in seconds for the optional lookup, which only avoids an extra rejection in the
+history.
+"""
 
 TOOK_NO_ID: Final = frozenset(
     {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
 )
-"""Reasons of transactions that left their id to another one."""
+"""Rejection reasons that do not consume the transaction's id."""
 
-NOBODY_KNOWS: Final = "Nothing was sent: nobody who answers can say whether this was paid before"
+NOBODY_KNOWS: Final = "Nothing was sent: no reachable server can tell whether this was already paid"
 NOBODY_KNOWS_HINT: Final = (
-    "Nodes have pruned blocks of that time: name books in network.json, or ask your bank."
+    "The nodes have pruned the blocks from that period. Add a books service to network.json, "
+    "or contact your bank."
 )
 
 
 class Settling(Protocol):
-    """What is needed of a `Wallet` here."""
+    """The part of the `Wallet` interface that paying and refunding requests requires."""
 
     terms: tx_builder.Terms
     reader: Reader
@@ -98,7 +103,7 @@ async def pay_request(
     timeout_s: float | None,
     may_wait: bool,
 ) -> Outcome:
-    """See `Wallet.pay_request`."""
+    """Implement `Wallet.pay_request`."""
     asked = PaymentRequest.read(request) if isinstance(request, str) else request
     if (paid := await confirm_unless_paid(wallet, asked, id_, timeout_s)) is not None:
         return paid
@@ -106,7 +111,9 @@ async def pay_request(
     with refusing():
         minor = amount_to_pay(asked, amount, wallet.terms.exponents)
         if id_ is not None and not asked.several:
-            raise Refused(RejectReason.BAD_FIELD, "this request is paid once: it needs no id")
+            raise Refused(
+                RejectReason.BAD_FIELD, "this request can be paid only once; do not pass an id"
+            )
     drawn = token_hex(32) if asked.several and id_ is None else None
     named = id_from(drawn or id_) if asked.several else b""
     for number in range(ATTEMPTS_MAX):
@@ -115,20 +122,28 @@ async def pay_request(
             outcome = await _attempt(wallet, asked, minor, attempt, timeout_s, may_wait, not drawn)
         except WalletError as error:
             if drawn and error.reference is not None:
-                error.hint = f"This request is paid anew by each call: repeat this one only with id={drawn!r}."
+                error.hint = (
+                    f"Each call pays this request again. To retry this payment, pass id={drawn!r}."
+                )
                 error.add_note(f"hint: {error.hint}")
             raise
         if not _ended_before(outcome):
             return outcome
-    detail = f"{ATTEMPTS_MAX} attempts at this request were rejected: ask the payee for a new one"
+    detail = (
+        f"{ATTEMPTS_MAX} attempts to pay this request were rejected; ask the payee for a new "
+        "request"
+    )
     raise NotSent(RejectReason.BAD_FIELD, detail)
 
 
 async def confirm_unless_paid(
     wallet: Settling, asked: PaymentRequest, id_: PaymentId | str | None, timeout_s: float | None
 ) -> Settled | None:
-    """Return None if the request may be paid. If its badge does not count, return the payment that was made while it did, or else raise
-    `NotSent`: a payer who heard only "ask for a new request" would pay twice."""
+    """Verify a payment request, and return None if it may be paid.
+
+    If its payee credential is no longer valid, return the payment that settled while it was, or
+    else raise `NotSent`. A payer who was only told to get a new request would pay twice.
+    """
     try:
         await wallet.verify_request(asked, timeout_s=timeout_s)
     except NotSent as refusal:
@@ -156,12 +171,16 @@ async def _attempt(
     may_wait: bool,
     may_repeat: bool,
 ) -> Outcome:
-    """Pay under this id, or find out what was done under it before. `may_repeat`: False for an id that was drawn for this call."""
-    # The deadline counts from here: a process that sleeps before it signs is too late, and pays nothing.
+    """Pay with the attempt's id, or return the earlier outcome for that id. `may_repeat` is False
+    if the id was generated for this call.
+    """
+    # The deadline starts now. If the process is suspended before it signs, the transaction expires
+    # and pays nothing.
     now_ms = wallet._time_ms()
     has_ended = now_ms >= asked.until_ms
-    # No attempt is older than the request. While the ledger still reserves every id since then, it alone prevents a second payment, and
-    # the lookup is optional. A payment that may wait has a later deadline than that reckoning allows for.
+    # No attempt is older than the request. While the ledger still reserves all ids used since then,
+    # it prevents a second payment by itself and the lookup is optional. This does not hold for
+    # `may_wait`, whose deadline is later.
     if may_repeat and (
         has_ended or may_wait or not is_reserved(wallet, asked.made_s * 1_000, now_ms)
     ):
@@ -170,7 +189,7 @@ async def _attempt(
             return found
     elif may_repeat and wallet.looks_before_repeating:
         look_s = LOOK_S if timeout_s is None else min(LOOK_S, timeout_s)
-        with suppress(Unreachable, Archived):  # the ledger prevents a second payment anyway
+        with suppress(Unreachable, Archived):  # The ledger prevents a second payment anyway.
             if (found := await done_under(wallet, attempt, look_s)) is not None:
                 return found
     if has_ended:
@@ -178,10 +197,14 @@ async def _attempt(
     payment = _payment(wallet, asked, minor, attempt, now_ms, may_wait)
     outcome = await wallet.send_once(payment, timeout_s, "ordered" if may_wait else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
-        first = await done_under(wallet, attempt, timeout_s)  # of another amount, or another kind
+        # The earlier attempt had a different amount or type.
+        first = await done_under(wallet, attempt, timeout_s)
         if first is None:
-            sentence = "This request was tried before, and nobody who answers shows how that ended."
-            raise OutcomeUnknown(sentence, outcome.reference, hint="Make the same call again.")
+            sentence = (
+                "An earlier attempt to pay this request exists, but its outcome could not be "
+                "retrieved."
+            )
+            raise OutcomeUnknown(sentence, outcome.reference, hint="Repeat the call.")
         return first
     return outcome
 
@@ -189,7 +212,7 @@ async def _attempt(
 def _payment(
     wallet: Settling, asked: PaymentRequest, minor: int, id_: PaymentId, now_ms: int, may_wait: bool
 ) -> Transaction:
-    """Return the unsigned payment of a request. The ledger settles it no later than the request ends."""
+    """Build the unsigned payment for a request. It cannot settle after the request expires."""
     terms, amount = wallet.terms, wallet.terms.text(minor, asked.asset)
     if not may_wait:
         return tx_builder.transfer(
@@ -219,10 +242,10 @@ def _payment(
 async def done_under(
     wallet: Settling, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
-    """As `outcome_under`, but raises `OutcomeUnknown` while the payment is held."""
+    """Like `outcome_under`, but raise `Held` while the payment is held."""
     found = await outcome_under(wallet, id_, timeout_s)
     if isinstance(found, Interim):
-        raise Held(found, "An earlier payment waits")
+        raise Held(found, "An earlier payment is not final")
     return found
 
 
@@ -236,7 +259,7 @@ async def outcome_under(
     """
     found = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
     if isinstance(found, Rejected) and found.reason in TOOK_NO_ID:
-        return None  # anybody can have such bytes rejected: the id is still there
+        return None  # Anyone can cause such a rejection, and it leaves the id unused.
     if isinstance(found, NoOutcome):
         if found.ever:
             return None
@@ -245,13 +268,16 @@ async def outcome_under(
 
 
 def is_reserved(wallet: Settling, since_ms: int, now_ms: int) -> bool:
-    """Whether the ledger still keeps every id that was used since then, for as long as a transaction of now may be ordered. The clock that
-    named the moment may be ahead."""
+    """Return whether every id used since `since_ms` stays reserved for as long as a transaction
+    signed now can be ordered.
+
+    The check allows for `since_ms` coming from a clock that runs ahead.
+    """
     longest_ms = wallet.terms.max_validity_ms
     latest_ms = now_ms + min(tx_builder.VALID_FOR_MS, longest_ms)
     return latest_ms + min(CLOCK_MS, longest_ms // 10) < since_ms + 2 * longest_ms
 
 
 def _ended_before(outcome: Outcome) -> bool:
-    """Whether an earlier call ended there without paying."""
+    """Return whether the outcome is a rejection or expiry from an earlier call."""
     return getattr(outcome, "rejected_before", False) or getattr(outcome, "expired_before", False)

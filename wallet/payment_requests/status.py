@@ -19,24 +19,24 @@ from tallystick.wallet.payment_requests.refunds import refunded_minor
 from tallystick.wallet.payment_requests.request_payer import Settling
 
 LOOKUPS_MAX: Final = 16
-"""Payments whose refunds are looked up concurrently."""
+"""Maximum number of payments whose refunds are looked up concurrently."""
 
 
 class RequestState(StrEnum):
     """The state of a payment request. Only `PAID` is true in a boolean context."""
 
     OPEN = "open"
-    """Not paid, and it can still be paid."""
+    """The request is unpaid and can still be paid."""
     PROCESSING = "processing"
     """A payment is ordered but not final. Do not ship or cancel the order yet."""
     PAID = "paid"
-    """Paid, and not refunded in full."""
+    """The request is paid and has not been fully refunded."""
     REFUNDING = "refunding"
     """Refunds cover the whole amount, but at least one is held for manual review."""
     REFUNDED = "refunded"
-    """Paid, and refunded in full."""
+    """The request was paid and fully refunded."""
     EXPIRED = "expired"
-    """Not paid, and the request's deadline has passed on the ledger."""
+    """The request is unpaid, and its deadline has passed on the ledger."""
 
     def __bool__(self) -> bool:
         return self is RequestState.PAID
@@ -44,11 +44,13 @@ class RequestState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RequestPayment:
-    """One settled payment that names the request. Amounts are in the payment's asset."""
+    """A settled payment that refers to a payment request. Amounts are in the payment's asset."""
 
     entry: Entry
     verdict: RequestVerdict
-    """`PAID` if it pays the request; otherwise why it does not, such as `PAID_TWICE`."""
+    """`PAID` if the payment satisfies the request; otherwise the reason why not, such as
+    `PAID_TWICE`.
+    """
     refunded: Decimal
     refunding: Decimal
     """The total of refunds that are held for manual review."""
@@ -60,9 +62,10 @@ class RequestPayment:
 
 @dataclass(frozen=True, slots=True)
 class RequestStatus:
-    """What has happened to a payment request. True in a boolean context only if `state` is paid.
+    """The state and totals of a payment request. It is true in a boolean context only if `state` is
+    `PAID`.
 
-    The amounts are in the request's asset, and count only the payments that pay the request.
+    The amounts are in the request's asset, and count only the payments that satisfy the request.
     """
 
     state: RequestState
@@ -73,7 +76,7 @@ class RequestStatus:
     refunding: Decimal
     refundable: Decimal
     payments: tuple[RequestPayment, ...]
-    """Every settled payment that names the request, oldest first, including wrong ones."""
+    """Every settled payment that refers to the request, oldest first, including mismatched ones."""
     height: int
     """The newest block that the books service had indexed."""
 
@@ -82,14 +85,14 @@ class RequestStatus:
 
     @property
     def paid_by(self) -> str | None:
-        """The position of the first payment that pays the request, or None."""
+        """The position of the first payment that satisfies the request, or None."""
         return next((each.entry.place for each in self.payments if each.verdict), None)
 
 
 async def request_status(
     wallet: Settling, request: PaymentRequest, receipts: bool, timeout_s: float | None
 ) -> RequestStatus:
-    """See `Wallet.request_status`."""
+    """Implement `Wallet.request_status`."""
     found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
     refunds: list[tuple[int, int]] = []
     for begin in range(0, len(found.entries), LOOKUPS_MAX):

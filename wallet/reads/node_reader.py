@@ -1,7 +1,9 @@
-"""Reads outcomes by id, proven balances, and what nodes say about themselves. One node with valid evidence is enough.
+"""Reads outcomes, proven balances and status from nodes. One response with a valid proof is
+sufficient.
 
-Decided here: what counts when nodes disagree. Evidence beats "not found", since a node may lag but cannot forge. A node that is
-behind what this wallet has seen is passed over while another one is not.
+When nodes disagree, a proof takes precedence over "not found", because a node can lag but cannot
+forge a proof. A response that is older than a block the wallet has already seen is used only if no
+node has a newer one.
 """
 
 import asyncio
@@ -38,15 +40,19 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 MAY_COME = (
-    "Check the account and the id. Until its deadline a payment may still be ordered: ask again, or pay again under the"
-    " same id only."
+    "Check the account and the id. A payment can still be ordered until its deadline: check "
+    "again later, and retry only with the same id."
 )
 
 CONFIRMED = "confirmed"
-"""A read for which the node first asks a quorum. Nodes are compared by how long they take for the same kind of work."""
+"""Request type for reads that the node first confirms with a quorum. Node latency is tracked
+separately for each request type.
+"""
 
 CONFIRM_S = 7.0
-"""How long to wait for such a read. The node itself gives up on the quorum after 5 s."""
+"""Timeout in seconds for a confirmed read. The node itself stops waiting for the quorum after 5
+s.
+"""
 
 
 class Holdings(dict[str, T]):
@@ -62,13 +68,25 @@ class Holdings(dict[str, T]):
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """An account as of one certified block; proven, but only as new as `time_ms`."""
+    """An account's proven balances and keys as of one certified block. The data is only as recent
+    as `time_ms`.
+
+    Attributes:
+        account: The account id.
+        height: The height of the block that proves the balances.
+        time_ms: That block's timestamp, in milliseconds since the Unix epoch.
+        minor: The balances in minor units, by asset code.
+        participant: The id of the account's bank.
+        tier: The customer's due diligence tier.
+        threshold: The number of `keys` that must sign a transaction.
+        keys: The account's public keys.
+    """
 
     account: AccountId
     height: int
     time_ms: int
     amounts: Mapping[str, Decimal]
-    """By asset code. `amounts["USD"]` is zero if the account never held that asset."""
+    """The balances by asset code. `amounts["USD"]` is zero if the account never held that asset."""
     minor: Mapping[str, int]
     participant: int
     serial: int
@@ -76,7 +94,9 @@ class Balance:
     threshold: int
     keys: tuple[bytes, ...]
     headroom_minor: Mapping[str, int] = field(default_factory=dict)
-    """By asset: how much more the rolling limit lets out. A node's word, not proven."""
+    """How much more the rolling limit allows the account to send, by asset. The node reports this
+    without proof.
+    """
 
     __repr__ = readable
 
@@ -87,18 +107,18 @@ class Balance:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What one node says about itself, or the error that came instead."""
+    """The status that one node reports, or the error from querying it."""
 
     name: str
     url: str
     status: StatusAnswer | None
     error: WalletError | None
     lag_ms: int | None
-    """This machine's time minus that of the node's last block."""
+    """The local time minus the timestamp of the node's latest block."""
 
 
 class Reader:
-    """Asks one node after another until one gives valid evidence. One per wallet."""
+    """Queries nodes in turn until one returns a valid response. Each wallet has one."""
 
     def __init__(
         self,
@@ -114,12 +134,16 @@ class Reader:
 
     @property
     def members(self) -> MemberSet:
-        """The members of the latest epoch that any answer has shown."""
+        """The validator set of the latest epoch seen in any verified response."""
         return self._checker.members
 
     async def resolve(self, account: AccountId, id_: PaymentId, digest: bytes | None) -> Outcome:
-        """The verified outcome under (account, id), or `Pending`. `NotFound` if no node knows the transaction, `Archived` if it may be in
-        a block that the nodes have pruned."""
+        """Return the verified outcome for (account, id), or `Pending` if it has no receipt yet.
+
+        Raises:
+            NotFound: No node knows the transaction.
+            Archived: It may be in a block that the nodes have pruned.
+        """
         path = f"{account.hex()}/{id_.hex()}"
         query = "" if digest is None else f"?digest={digest.hex()}"
         waits: list[Interim] = []
@@ -129,7 +153,7 @@ class Reader:
             found = self._checker.receipt_of_id(endpoint.name, document, account, id_, digest)
             if isinstance(found, Interim):
                 waits.append(found)
-                raise NotFound(found.sentence)  # another node may have the final outcome
+                raise NotFound(found.sentence)  # Another node may have the final outcome.
             return found
 
         def pending(endpoint: Endpoint, answer: HttpAnswer) -> Outcome:
@@ -154,7 +178,9 @@ class Reader:
             raise NotFound(unknown.message, hint=MAY_COME) from None
 
     async def outcome_of_bytes(self, reference: Reference) -> ReceiptOutcome:
-        """The verified outcome of just these signed bytes, also where another transaction has their id. `NotFound` if no node shows it."""
+        """Return the verified outcome of exactly these signed bytes, even if another transaction
+        consumed their id. Raise `NotFound` if no node has it.
+        """
         account, id_ = reference.account, reference.id
         path = f"/v1/receipts/{account.hex()}/{id_.hex()}?body_id={reference.body_id.hex()}"
 
@@ -169,9 +195,10 @@ class Reader:
     async def balance(
         self, account: AccountId, confirmed: bool = False, terms: Terms | None = None
     ) -> Balance:
-        """The proven balances of an account. `confirmed`: the node first asks a quorum whether it is up to date.
+        """Return an account's proven balances.
 
-        `terms`: the network's terms including the assets that were added since genesis.
+        With `confirmed`, the node first checks with a quorum that it is up to date. `terms`
+        overrides the network's terms, to include assets added since genesis.
         """
         terms = terms or self._terms
 
@@ -203,7 +230,9 @@ class Reader:
         return await self.first(f"/v1/accounts/{account.hex()}?read=quorum", read, CONFIRM_S)
 
     async def record(self, name: str) -> ProvenRecord:
-        """One proven record of the state, or the proof that there is none; `name` as `records.key_of` takes it."""
+        """Return a proven state record, or the proof that it does not exist. `name` is parsed by
+        `key_of`.
+        """
         key = key_of(name)
 
         def read(endpoint: Endpoint, answer: HttpAnswer) -> ProvenRecord:
@@ -218,14 +247,16 @@ class Reader:
     async def _newest(
         self, path: str, read: Callable[[Endpoint, HttpAnswer], T], height_of: Callable[[T], int]
     ) -> T:
-        """Return the first answer that is as new as all that this wallet has seen; if no node gives one, the newest of the others."""
+        """Return the first response that is at least as recent as every block the wallet has seen,
+        or else the most recent one.
+        """
         seen, older = self._checker.height, list[T]()
 
         def new_enough(endpoint: Endpoint, answer: HttpAnswer) -> T:
             found = read(endpoint, answer)
             if height_of(found) < seen:
                 older.append(found)
-                raise NotFound(f"{endpoint.name} is not at block {seen} yet")
+                raise NotFound(f"{endpoint.name} has not reached block {seen} yet")
             return found
 
         try:
@@ -236,22 +267,28 @@ class Reader:
         return max(older, key=height_of)
 
     async def greet(self) -> None:
-        """Ask nodes until one answers for this network. `Unreachable`, `Denied` or `WrongNetwork`."""
+        """Query nodes until one confirms the expected genesis hash. Raise `Unreachable`, `Denied`
+        or `WrongNetwork` otherwise.
+        """
         ours = self._terms.genesis_hash.hex()
 
         def read(endpoint: Endpoint, answer: HttpAnswer) -> None:
             theirs = read_json(answer, StatusAnswer).genesis_hash
             if theirs != ours:
                 raise WrongNetwork(
-                    f"{endpoint.name} belongs to the network of genesis {theirs[:16]}…, not {ours[:16]}…"
+                    f"{endpoint.name} belongs to another network: its genesis hash is "
+                    f"{theirs[:16]}…, expected {ours[:16]}…"
                 )
 
         await self.first("/v1/status", read)
 
     async def height(self, timeout_s: float) -> int:
-        """A height that f+1 nodes have reached, so an honest one has; 0 if they do not answer in time."""
+        """Return a height that f+1 nodes, and so at least one honest node, have reached. Return 0
+        on timeout.
+        """
         needed = self._checker.members.faults + 1
-        reached: dict[bytes, int] = {}  # by key: two ways through a balancer may lead to one node
+        # Keyed by TLS key, because two load balancer connections may reach the same node.
+        reached: dict[bytes, int] = {}
         try:
             async with asyncio.timeout(timeout_s):
                 await self._add_heights(reached, needed, timeout_s)
@@ -282,14 +319,18 @@ class Reader:
                 task.cancel()
 
     async def _height(self, endpoint: Endpoint) -> tuple[bytes, int | None]:
-        """The key of the node that answered, and its height; None if it did not."""
+        """Return the responding node's TLS key hash and its height. The height is None if it did
+        not respond.
+        """
         async with self._endpoints.anew(endpoint) as way:
             status = (await self._status(way)).status
             key = next(iter(way.keys), endpoint.entry.pin)
         return key, None if status is None else status.height
 
     async def status(self) -> list[NodeStatus]:
-        """What each node says about itself, in the order of the network file, observers last. All are asked at the same time."""
+        """Query all nodes concurrently and return their statuses in network file order, with
+        observers last.
+        """
         nodes = (*self._endpoints.nodes, *self._endpoints.watched)
         async with asyncio.TaskGroup() as group:
             asked = [group.create_task(self._status(each)) for each in nodes]
@@ -309,7 +350,11 @@ class Reader:
     async def first(
         self, path: str, read: Callable[[Endpoint, HttpAnswer], T], timeout_s: float | None = None
     ) -> T:
-        """The first answer to a GET that `read` accepts. If there is none: raises the error that nodes gave, else `Unreachable`."""
+        """Send a GET request to each node in turn and return the first response that `read`
+        accepts.
+
+        If none is accepted, raise an error that a node returned, or else `Unreachable`.
+        """
         problem: WalletError | None = None
         silence = ""
         work = READ if timeout_s is None else CONFIRMED
@@ -322,8 +367,10 @@ class Reader:
                 self._endpoints.silent(endpoint, silent)
                 silence = str(silent)
             except (NotFound, Denied, Archived) as error:
-                self._endpoints.well(endpoint)  # an honest "no", as far as one node can tell
-                # A node that does not know it cannot rule out that it was ordered.
+                # A negative response does not make the node unhealthy.
+                self._endpoints.well(endpoint)
+                # `Archived` takes precedence: a node that does not know the transaction cannot rule
+                # out that it was ordered.
                 problem = problem if isinstance(problem, Archived) else error
             except WalletError as error:
                 self._endpoints.failed(endpoint, error.message)
@@ -332,4 +379,4 @@ class Reader:
                 self._endpoints.well(endpoint)
                 self._endpoints.took(endpoint, work, began_s)
                 return found
-        raise problem or Unreachable(f"No node answered: {silence}")
+        raise problem or Unreachable(f"No node responded: {silence}")

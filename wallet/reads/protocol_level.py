@@ -1,6 +1,8 @@
-"""Asks nodes about the level of the network: which one it is at, who knows the next one, and who is ready for it.
+"""Queries nodes for the network's protocol level, the levels that they support, and their readiness
+to upgrade.
 
-Which signatures count is decided in `wallet.core.upgrade_readiness`. What nodes say of their release is their own word.
+`wallet.core.levels` validates readiness signatures. The release that a node reports is not
+verified.
 """
 
 import asyncio
@@ -17,59 +19,75 @@ from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
 
 READY = "/v1/operations/ready"
-"""The route by which a member's node signs that it is ready."""
+"""The route at which a validator signs its readiness for a protocol level."""
 
 CATCH_UP_S = 10.0
-"""How long a node that is behind the others is asked again."""
+"""Seconds to keep polling a node that lags behind the others."""
 ASK_AGAIN_S = 0.1
-"""The pause between two questions to it."""
+"""Seconds between polls of a lagging node."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeLevel:
-    """What one node says of its release."""
+    """The release and the highest protocol level that one node reports."""
 
     name: str
     node: int | None
-    """Its number; None if it did not answer."""
+    """The node's id, or None if it did not respond."""
     release: str
-    """Empty before 0.2.0, whose nodes do not say it."""
+    """The software version. Empty for releases before 0.2.0, which do not report it."""
     knows: int
-    """The highest level that it knows; 0 if it did not answer."""
+    """The highest protocol level that the node supports, or 0 if it did not respond."""
     votes: bool
-    """It is a member."""
+    """Whether the node is a validator."""
     error: WalletError | None
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkLevel:
-    """How the nodes of a network are prepared for its next level."""
+    """The network's protocol level and each node's support for the next one."""
 
     level: int
-    """The ledger's, as the nodes say."""
+    """The ledger's current protocol level, as reported by the nodes."""
     nodes: tuple[NodeLevel, ...]
-    """In the order of the network file, observers last."""
+    """The nodes in the order of the network file, with observers last."""
     members: int
     quorum: int
     wanted: int
-    """How many members must be ready for a raise."""
+    """The number of validators that must be ready for an upgrade."""
 
     @property
     def newest(self) -> int:
-        """The highest level that any node knows."""
+        """The highest protocol level that any node supports."""
         return max((each.knows for each in self.nodes), default=0)
 
     def knowing(self, level: int) -> tuple[NodeLevel, ...]:
-        """The members whose nodes know this level."""
+        """Return the validators that support a protocol level.
+
+        Args:
+            level: The protocol level.
+
+        Returns:
+            The entries of `nodes` that are validators and support `level`.
+        """
         return tuple(each for each in self.nodes if each.votes and each.knows >= level)
 
     def survives(self, level: int) -> int:
-        """How many members may fail after a raise to this level while the others go on, if it were now. Those that do not know it stop."""
+        """Return how many validator failures the network would tolerate if it upgraded now.
+
+        Args:
+            level: The protocol level to upgrade to. Validators that do not support it would halt.
+
+        Returns:
+            The number of supporting validators in excess of a quorum.
+        """
         return max(0, len(self.knowing(level)) - self.quorum)
 
 
 def network_level(nodes: Sequence[NodeStatus], members: MemberSet) -> NetworkLevel:
-    """What nodes say of themselves, as one answer. The ledger's level is what more than `faults` of them have reached."""
+    """Combine node statuses into a `NetworkLevel`. The ledger's level is the highest that more than
+    f nodes have reached.
+    """
     said = []
     for each in nodes:
         status = each.status
@@ -88,9 +106,13 @@ def network_level(nodes: Sequence[NodeStatus], members: MemberSet) -> NetworkLev
 async def ask_ready(
     endpoints: Endpoints, level: int
 ) -> tuple[tuple[ReadyAnswer, ...], dict[int, str]]:
-    """Have every member's node sign that it is ready for a level: what they signed, and by number why others did not.
+    """Request a readiness signature for `level` from every validator.
 
-    Just after a raise, a node may be a block behind and still at the level before. It is given `CATCH_UP_S` to get there.
+    Right after an upgrade, a node may be one block behind and still at the previous level. It gets
+    `CATCH_UP_S` to catch up.
+
+    Returns:
+        The signed responses, and an error message by node id for each node that did not sign.
     """
     nodes = endpoints.nodes
     said = await asyncio.gather(*(_ask(endpoints, each, level) for each in nodes))
@@ -108,7 +130,9 @@ async def ask_ready(
 async def _caught_up(
     endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
 ) -> ReadyAnswer | WalletError:
-    """Ask a node again for as long as it is behind, `CATCH_UP_S` at most. Returns its last answer."""
+    """Repeat the readiness request while the node lags, for at most `CATCH_UP_S`. Return its last
+    response.
+    """
     until_s = time.monotonic() + CATCH_UP_S
     while time.monotonic() < until_s and await _is_behind(endpoints, endpoint, answer, level):
         await asyncio.sleep(ASK_AGAIN_S)
@@ -119,7 +143,9 @@ async def _caught_up(
 async def _is_behind(
     endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
 ) -> bool:
-    """Return whether a node refused only because its ledger lags: its release knows the level, and its ledger is below it."""
+    """Return whether a node refused only because it lags: its release supports the level, but its
+    ledger is below it.
+    """
     if not (isinstance(answer, NotAccepted) and answer.reason is RejectReason.WRONG_LEVEL):
         return False
     try:
@@ -136,6 +162,8 @@ async def _ask(endpoints: Endpoints, endpoint: Endpoint, level: int) -> ReadyAns
     except Silent as silent:
         return WalletError(str(silent))
     except NotFound:
-        return WalletError(f"its release does not know level {level}: install a newer one")
+        return WalletError(
+            f"its release does not support protocol level {level}; install a newer release"
+        )
     except WalletError as error:
         return error

@@ -1,7 +1,8 @@
-"""Asks the nodes whether a wallet's token reads the ledger.
+"""Checks with the nodes whether a wallet's token may read the ledger.
 
-Books show a token that is bound to single accounts no receipts, so its app has to take their word. Books that lie could treat any token as
-such a one, to be believed without proof. So the nodes decide which kind it is.
+The books service may withhold receipts from a token that is bound to specific accounts, and the
+application must then trust it. A dishonest books service could treat any token that way to avoid
+giving proofs, so the wallet asks the nodes instead.
 """
 
 from contextlib import suppress
@@ -15,7 +16,9 @@ from tallystick.wallet.verification.response_checks import Checker
 
 
 async def reads_the_ledger(endpoints: Endpoints, checker: Checker) -> bool:
-    """Return True if a node proves a record to this token, False if none does and f+1 members refuse. `Unreachable` otherwise."""
+    """Return True if any node serves a proven record to this token, and False if none does and f+1
+    validators refuse. Raise `Unreachable` otherwise.
+    """
     refused: set[bytes] = set()
     for endpoint in endpoints.ordered():
         with suppress(Silent, Untrusted):
@@ -29,5 +32,6 @@ async def reads_the_ledger(endpoints: Endpoints, checker: Checker) -> bool:
     if Voices(checker, endpoints).suffice(refused):
         return False
     raise Unreachable(
-        "The books show no receipt, and too few nodes say whether this token may see one."
+        "The books service returned no receipt, and too few nodes responded to confirm "
+        "whether this token may read receipts."
     )

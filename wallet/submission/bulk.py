@@ -1,7 +1,7 @@
-"""Sends many signed transactions in chunks, spread over all nodes, until each has its outcome.
+"""Submits many signed transactions in chunks, spread over all nodes, until each has an outcome.
 
-Decided here: size and number of chunks, and where unfinished transactions go next. What a node could not finish, prove
-or take goes to another node as the same bytes; what is left after the bulk rounds is sent one by one (`retrying`).
+If a node does not accept, finalize or prove a transaction, the same bytes go to another node.
+Transactions that remain after the bulk rounds are submitted individually by `Retrying`.
 """
 
 import asyncio
@@ -29,19 +29,21 @@ BulkWait: TypeAlias = Literal["ordered", "final"]
 """With "ordered", a held payment is reported as `Held` instead of being awaited."""
 
 CHUNK_TRANSACTIONS: Final = 500
-"""In one request, or fewer where a quota takes fewer. A node takes 2,048; smaller chunks keep all nodes busy."""
+"""Maximum transactions per request; a quota can lower it. Nodes accept 2,048, but smaller chunks
+keep all nodes busy.
+"""
 
 CHUNK_BYTES: Final = 2 * 1024 * 1024
-"""In one request. A node takes 4 MiB."""
+"""Maximum bytes per request. Nodes accept 4 MiB."""
 
 WORKERS_PER_NODE: Final = 2
-"""Requests under way at once: one waits for its block while the next is checked."""
+"""Concurrent requests per node. One waits for its block while the node validates the next."""
 
 FRUITLESS_ROUNDS: Final = 6
-"""After so many rounds without an outcome the transactions of a chunk are sent one by one."""
+"""After this many rounds without an outcome, a chunk's transactions are submitted individually."""
 
 PURSUITS: Final = 16
-"""Transactions that are sent one by one at the same time."""
+"""Maximum number of concurrent individual submissions."""
 
 _FINAL, _REFUSED, _WAIT_FINAL = 3, 0, 3
 
@@ -51,11 +53,11 @@ class _Chunk:
     positions: list[int]
     round: int = 0
     fruitless: int = 0
-    """Rounds in a row without any outcome; those in which a node was only full do not count."""
+    """Rounds without any outcome, not counting those in which the node was only at capacity."""
 
 
 class Bulk:
-    """One call of `Wallet.submit_many`."""
+    """The state of one `Wallet.submit_many` call."""
 
     def __init__(
         self,
@@ -70,7 +72,9 @@ class Bulk:
         height_before: int = 0,
         wait: BulkWait = "final",
     ) -> None:
-        """`ended` is called with the position and the outcome or error of each transaction, as soon as it is known."""
+        """`ended` is called with each transaction's index and its outcome or error, as soon as that
+        is known.
+        """
         self._endpoints = endpoints
         self._checker = checker
         self._signed = signed
@@ -90,7 +94,7 @@ class Bulk:
         self._under_way = 0
 
     async def run(self) -> list[FinalOutcome | WalletError]:
-        """One outcome or error for each transaction, in order."""
+        """Submit all transactions and return one outcome or error for each, in input order."""
         with request_id():
             return await self._run()
 
@@ -104,7 +108,7 @@ class Bulk:
             for position in self._rest:
                 group.create_task(self._pursue(position, gate))
         return [
-            OutcomeUnknown("No final answer", self._signed[position].reference)
+            OutcomeUnknown("The final outcome is unknown", self._signed[position].reference)
             if end is None
             else end
             for position, end in enumerate(self._ends)
@@ -115,7 +119,7 @@ class Bulk:
             if not self._queue:
                 await asyncio.sleep(
                     self._endpoints.patience.pause_s
-                )  # another worker may put unfinished transactions back
+                )  # Another worker may requeue unfinished transactions.
                 continue
             chunk = self._queue.popleft()
             endpoint = self._endpoint(number + chunk.round)
@@ -140,19 +144,23 @@ class Bulk:
                 await asyncio.sleep(self._pause_s(chunk.round))
 
     def _fit(self, chunk: _Chunk, endpoint: Endpoint) -> None:
-        """Put back what exceeds the number that the node takes in one request."""
+        """Trim the chunk to the node's per-request limit and requeue the remainder."""
         most = endpoint.transactions_max
         if most is not None and len(chunk.positions) > most:
             self._queue.appendleft(_Chunk(chunk.positions[most:], chunk.round, chunk.fruitless))
             chunk.positions = chunk.positions[:most]
 
     def _endpoint(self, number: int) -> Endpoint:
-        """The node for a worker: spread over the healthy and quick ones, or the best of the others."""
+        """Choose a worker's node by round robin over the fast, healthy nodes, or over all nodes if
+        there are none.
+        """
         spread = self._endpoints.quick(BULK) or self._endpoints.ordered(BULK)
         return spread[number % len(spread)]
 
     async def _submit(self, chunk: _Chunk, endpoint: Endpoint) -> bool:
-        """Send one request and record the outcomes. Returns True if the node had no room for some or all."""
+        """Submit one chunk and record the outcomes. Return True if the node lacked capacity for any
+        transaction.
+        """
         try:
             async with self._endpoints.connection(endpoint, self._attempt_s()):
                 began_s = self._endpoints.asked(endpoint, BULK)
@@ -202,14 +210,19 @@ class Bulk:
         )
 
     def _hear(self, chunk: _Chunk, endpoint: Endpoint, key: bytes, answer: BulkAnswer) -> bool:
-        """Record the outcome of each transaction in an answer. Returns True if the node had no room for some. `Untrusted` at the first false
-        one; those before it stay recorded."""
+        """Record the outcome of each transaction in a bulk response. Return True if the node lacked
+        capacity for any of them.
+
+        Raises:
+            Untrusted: A result failed verification. The valid results remain recorded.
+        """
         if len(answer.results) != len(chunk.positions):
             raise Untrusted(
-                f"{endpoint.name} gave {len(answer.results)} results for {len(chunk.positions)}"
+                f"{endpoint.name} returned {len(answer.results)} results for "
+                f"{len(chunk.positions)} transactions"
             )
         if len(answer.bundles) > len(chunk.positions):
-            raise Untrusted(f"{endpoint.name} gave more bundles than results")
+            raise Untrusted(f"{endpoint.name} returned more receipt bundles than results")
         bundles = [self._checker.bundle(endpoint.name, raw) for raw in answer.bundles]
         places = {
             (bundle.block.header.height, item.outcome.index): (bundle, item)
@@ -244,7 +257,8 @@ class Bulk:
             reason = BY_NUMBER.get(result.reason)
             if reason is RejectReason.BELOW_SNAPSHOT:
                 tracker.sent = (
-                    True  # ordered long ago, and pruned on this node: others may have the block
+                    # This node has pruned the transaction's block; other nodes may still have it.
+                    True
                 )
                 return
             why = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
@@ -258,7 +272,7 @@ class Bulk:
             return
         found = places.get((result.height, result.index))
         if found is None:
-            raise Untrusted(f"{endpoint.name} says final but gives no receipt")
+            raise Untrusted(f"{endpoint.name} reported a final outcome without a receipt")
         bundle, item = found
         outcome = self._checker.bundle_item(endpoint.name, bundle, item, self._signed[position])
         if is_final(outcome):
@@ -274,7 +288,7 @@ class Bulk:
             self._told(position, end)
 
     async def _pursue(self, position: int, gate: asyncio.Semaphore) -> None:
-        """Send one transaction by itself."""
+        """Submit one transaction individually, with retries, and record its outcome."""
         async with gate:
             left_s = None
             if self._give_up_s is not None:
@@ -340,7 +354,7 @@ class Bulk:
 
 
 def _chunks(signed: Sequence[Signed]) -> list[_Chunk]:
-    """The positions in order, in chunks within the bounds on number and bytes."""
+    """Split the transactions' indexes, in order, into chunks within the count and size limits."""
     chunks: list[_Chunk] = []
     size = 0
     for position, each in enumerate(signed):

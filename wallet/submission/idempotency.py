@@ -1,7 +1,8 @@
-"""Finds out whether a call repeats an earlier one: the same payment under the same id, or the same bytes.
+"""Detects whether a call repeats an earlier payment with the same id, or resends the same bytes.
 
-A payment that is repeated is answered by its first outcome, and the outcome says that this call paid nothing. Decided here: which outcome
-is the same payment's, and when an id may be signed under. Not here: whether an id was ever used (`submission.used_ids`).
+A repeated payment returns its original outcome, marked to show that this call paid nothing. This
+module decides whether an outcome belongs to the same payment and whether it is safe to sign with an
+id. `UsedIds` looks up whether an id was ever used.
 """
 
 import math
@@ -31,22 +32,22 @@ from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds
 from tallystick.wallet.verification.response_checks import Checker
 
 HEIGHT_KNOWN_S: Final = 5.0
-"""How long the newest height that the wallet knows is used without asking again."""
+"""Seconds for which the ledger height is cached."""
 
 HEIGHT_WAIT_S: Final = 0.5
-"""How long to wait for a newer height; without an answer the wallet goes on."""
+"""Seconds to wait for the current ledger height before continuing without it."""
 
 TAKER_WAIT_S: Final = 2.0
-"""How long to ask what took an id, once the ledger has said that it was taken."""
+"""Timeout in seconds for finding the transaction that consumed an id, after ID_TAKEN."""
 
 TAKER_HINT: Final = (
-    "Do not pay again under a new id: this payment may have settled under the old one. Ask your bank, or use a token that reads the"
-    " account's receipts."
+    "Do not pay again with a new id: this payment may have settled under the old one. Contact "
+    "your bank, or use a token that can read the account's receipts."
 )
 
 
 class Earlier:
-    """Looks up earlier payments for one wallet."""
+    """Looks up earlier payments with the same idempotency key, for one wallet."""
 
     def __init__(self, reader: Reader, checker: Checker, used: UsedIds) -> None:
         self._reader = reader
@@ -57,7 +58,9 @@ class Earlier:
         self._asked_s = -math.inf
 
     async def height(self) -> int:
-        """A height that the ledger has reached already. What settled up to it had settled before the present call."""
+        """Return a height that the ledger has already reached. Anything settled up to that height
+        predates the current call.
+        """
         if time.monotonic() - self._asked_s > HEIGHT_KNOWN_S:
             self._height = await self._reader.height(HEIGHT_WAIT_S)
             self._asked_s = time.monotonic()
@@ -66,10 +69,14 @@ class Earlier:
     async def before_signing(
         self, transaction: Transaction, timeout_s: float | None
     ) -> FinalOutcome | None:
-        """The outcome that the same payment has had already, however long ago. None: sign it, with the deadline that it has.
+        """Return the outcome of an earlier identical payment, however old, or None if the
+        transaction can be signed with its current deadline.
 
-        Raises `NotSent` with ID_TAKEN if another payment used the id so long ago that the ledger would take it again, `OutcomeUnknown`
-        while the earlier payment waits, and the errors of `UsedIds.outcome_ever`.
+        Raises:
+            NotSent: With ID_TAKEN, if a different payment used the id so long ago that the ledger
+                would accept it again.
+            OutcomeUnknown: The earlier payment is held.
+            WalletError: See `UsedIds.outcome_ever`.
         """
         first = await self._used.outcome_ever(transaction.account, transaction.id, timeout_s)
         if isinstance(first, NoOutcome):
@@ -78,29 +85,38 @@ class Earlier:
             return _ended(first)
         taken_ms = _receipt(first).block.header.time_ms
         if transaction.valid_until_ms < taken_ms + 2 * self._max_validity_ms:
-            return None  # the ledger still keeps the id, and rejects this one with a receipt
-        detail = f"this id was used for another payment, and nothing was sent: {first}"
+            # The ledger still reserves the id and will reject this transaction with a receipt.
+            return None
+        detail = f"this id was used for another payment, so nothing was sent: {first}"
         raise NotSent(RejectReason.ID_TAKEN, detail)
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:
-        """The outcome of the transaction that took the id, if it is the same payment; None if it is another one, or nobody can tell.
-        `OutcomeUnknown` while it waits."""
+        """Return the outcome of the transaction that consumed the id if it is the same payment, and
+        None if it differs or cannot be found. Raise `OutcomeUnknown` while it is held.
+        """
         first = await self._taker(transaction.account, transaction.id)
         return _ended(first) if first is not None and _is_of(transaction, first) else None
 
     async def outcome_of_taker(self, transaction: Transaction) -> FinalOutcome | None:
-        """As `outcome`, for a transaction that was rejected with ID_TAKEN. `OutcomeUnknown` also if nobody can tell what took the id: it may
-        be this very payment, and whoever hears "rejected" pays again."""
+        """Like `outcome`, for a transaction that was rejected with ID_TAKEN.
+
+        Also raises `OutcomeUnknown` if the transaction that consumed the id cannot be found. It may
+        be this same payment, and a caller who is told "rejected" would pay again.
+        """
         account, id_ = transaction.account, transaction.id
         first = await self._taker(account, id_)
         if first is None:
             unnamed = Reference(account, id_, TxDigest(b""), BodyId(b""))
-            sentence = "This id was used before, and nobody who answers shows what for."
+            sentence = (
+                "This id was used before, but the transaction that used it could not be retrieved."
+            )
             raise OutcomeUnknown(sentence, unnamed, hint=TAKER_HINT)
         return _ended(first) if _is_of(transaction, first) else None
 
     async def _taker(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | None:
-        """The proven outcome of whatever took the id; None if nobody shows it."""
+        """Return the verified outcome of the transaction that consumed the id, or None if it cannot
+        be retrieved.
+        """
         with suppress(WalletError):
             first = await self._reader.resolve(account, id_, None)
             return first if isinstance(first, Proven) else None
@@ -111,17 +127,19 @@ class Earlier:
 
 
 def _receipt(outcome: ReceiptOutcome) -> Receipt:
-    return present(outcome.receipt, "an outcome that was looked up, without its receipt")
+    return present(outcome.receipt, "a looked-up outcome has no receipt")
 
 
 def _is_of(transaction: Transaction, outcome: ReceiptOutcome) -> bool:
-    """Whether the outcome is that of the same payment; deadlines may differ."""
+    """Return whether the outcome belongs to the same payment as `transaction`, ignoring
+    deadlines.
+    """
     raw = _receipt(outcome).transaction
     return later_kind(raw) is None and same_intent(transaction, decode(raw))
 
 
 def _ended(first: ReceiptOutcome) -> FinalOutcome:
-    """The earlier outcome, marked as one. `OutcomeUnknown` while the payment waits."""
+    """Return the outcome marked as a repeat. Raise `Held` if the payment is still held."""
     if isinstance(first, Interim):
-        raise Held(first, "Paid before under this id")
+        raise Held(first, "An earlier payment with this id is not final")
     return before(first)

@@ -1,8 +1,10 @@
-"""Asks nodes about one transaction until there is its receipt, or the proof that it was never ordered and never can be.
+"""Polls nodes for a transaction's receipt, or for proof that it was never ordered and never can be.
 
-Once the window of its deadline is closed, exactly one of the two exists (docs/reference/wire-formats.md, absences). Both are verified, so one honest
-node is enough. Before that, nodes answer "not found" to both questions. The caller must still have the transaction's bytes.
-Decided here: which question goes to which node, and when. Not here: verification (`verification.response_checks`), sending (`submission.retry`).
+Once the expiry window of its deadline has closed, exactly one of the two exists. Both are verified,
+so one honest node is sufficient. Until then, nodes may return "not found" for both. The caller must
+still have the transaction itself.
+
+`Checker` verifies the proofs, and `Retrying` submits transactions.
 """
 
 import asyncio
@@ -28,7 +30,9 @@ from tallystick.wallet.verification.response_checks import Checker
 
 
 class Resolving:
-    """Asks about one transaction for `timeout_s` seconds; None: until it is resolved."""
+    """Polls for one transaction's final outcome for `timeout_s` seconds, or indefinitely if that is
+    None.
+    """
 
     def __init__(
         self,
@@ -43,10 +47,10 @@ class Resolving:
         self._transaction = transaction
         self._reference = reference
         self._give_up_s = None if timeout_s is None else time.monotonic() + timeout_s
-        self._last = "no node answered"
+        self._last = "no node responded"
 
     async def run(self) -> FinalOutcome:
-        """Returns the outcome with its evidence. Raises `OutcomeUnknown` when the time is up."""
+        """Return the final outcome with its proof. Raise `OutcomeUnknown` on timeout."""
         pause_s = self._endpoints.patience.pause_s
         while True:
             for endpoint in self._endpoints.ordered():
@@ -62,7 +66,7 @@ class Resolving:
             pause_s = min(2 * pause_s, self._endpoints.patience.pause_s_max)
 
     async def _ask(self, endpoint: Endpoint) -> FinalOutcome | None:
-        """One node's evidence, verified; None if it has none."""
+        """Return the verified outcome from one node, or None if it has no proof."""
         try:
             found = await self._receipt(endpoint, f"digest={self._reference.digest.hex()}")
             if found is not None:
@@ -84,7 +88,7 @@ class Resolving:
     def _passed_over(self, endpoint: Endpoint, error: Exception) -> None:
         self._last = str(error)
         if isinstance(error, NotFound | Archived):
-            self._endpoints.well(endpoint)  # an honest "not yet", as far as one node can tell
+            self._endpoints.well(endpoint)  # A negative response does not make the node unhealthy.
         elif isinstance(error, Silent):
             self._endpoints.silent(endpoint, error)
         else:
@@ -107,7 +111,7 @@ class Resolving:
 
 
 class _Ordered(Exception):
-    """A node says that the transaction was ordered, and with which body id."""
+    """Raised when a node reports that the transaction was ordered. Carries the reported body id."""
 
     def __init__(self, body_id: str) -> None:
         super().__init__(body_id)
@@ -121,7 +125,9 @@ async def absence_of(
     transaction: Transaction,
     reference: Reference,
 ) -> Expired:
-    """One node's proof that the transaction was never ordered, verified. `NotFound` while its window is open there."""
+    """Fetch and verify a node's non-inclusion proof for a transaction. Raise `NotFound` while that
+    node's expiry window is still open.
+    """
     path = f"/v1/absences/{reference.account.hex()}/{reference.id.hex()}"
     query = f"digest={reference.digest.hex()}&valid_until_ms={transaction.valid_until_ms}"
     answer = await endpoints.call(endpoint, "GET", f"{path}?{query}")
@@ -138,4 +144,4 @@ def _ordered(answer: HttpAnswer) -> Exception:
     try:
         return _Ordered(msgspec.json.decode(answer.body, type=Ordered).body_id)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return Untrusted(f"{answer.node} says that it was ordered, but not under which body")
+        return Untrusted(f"{answer.node} reported the transaction as ordered but gave no body id")

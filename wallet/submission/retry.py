@@ -1,8 +1,10 @@
-"""Sends one signed transaction to one node after another, always as the same bytes, until its outcome is final.
+"""Submits one signed transaction to successive nodes, always as the same bytes, until its outcome
+is known.
 
-Decided here: whether an answer ends the search. A node that is silent, full or lying is passed over. A refusal counts once f+1 members
-gave it, since one of them is honest. After its deadline a transaction counts as expired only on evidence. Not here: whether evidence
-verifies (`verification.response_checks`), many transactions at once (`submission.bulk`).
+A node that is unresponsive, overloaded or untrustworthy is skipped. A refusal counts once f+1
+validators have returned one, because at least one of them is honest. After its deadline, a
+transaction is reported as expired only with evidence. `Checker` verifies the evidence, and `Bulk`
+submits many transactions at a time.
 """
 
 import asyncio
@@ -52,10 +54,12 @@ from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 Wait: TypeAlias = Literal["received", "accepted", "ordered", "final"]
-"""How far a transaction has to get. Ordered: it has a receipt, and may wait for a person."""
+"""The state that a submission waits for. "ordered" means that the transaction has a receipt but may
+be held for manual review.
+"""
 
 ATTEMPT_MS_MAX = 60_000
-"""What a node lets a client wait at most in one call."""
+"""The longest wait that a node allows in one request."""
 
 CHANGES_WITH_TIME = (
     RejectReason.TOO_FAR_DEADLINE,
@@ -64,35 +68,45 @@ CHANGES_WITH_TIME = (
     RejectReason.UNAUTHENTICATED,
     RejectReason.FORBIDDEN,
 )
-"""Refusals that may be wrong a moment earlier or later, when another node may have taken the same bytes: clocks differ, tokens expire, and
-an honest node that is some blocks behind knows neither a new account nor an account's new keys."""
+"""Refusal reasons that depend on timing, so another node may have accepted the same bytes a moment
+earlier or later.
+
+Clocks differ, tokens expire, and an honest node that lags does not know a new account or an
+account's new keys yet.
+"""
 
 
 class Tracker:
-    """What is known of one transaction while nodes are asked about it."""
+    """Accumulates the nodes' responses about one transaction during submission."""
 
     def __init__(self, checker: Checker, endpoints: Endpoints, signed: Signed) -> None:
         self.signed = signed
         self.sent = False
-        """Our bytes may have reached a node that did not plainly refuse them."""
+        """Whether the bytes may have reached a node that did not clearly refuse them."""
         self.full: NotAccepted | None = None
         self.distrust: WalletError | None = None
         self.late = False
-        """A node says that the deadline has passed. A lying node can hold the bytes and submit them later, so its word is no proof:
-        see `prove_expired`."""
+        """Whether a node reported that the deadline has passed. This is not proof, because a
+        malicious node can keep the bytes and submit them later. See `prove_expired`.
+        """
         self.waits: Interim | None = None
-        """The proof that it was ordered and waits for money or for a decision."""
+        """The interim outcome, if the transaction was ordered and is waiting for funds or a
+        review.
+        """
         self._refusals: dict[bytes, NotAccepted | Denied] = {}
         self._voices = Voices(checker, endpoints)
 
     @property
     def doubted(self) -> bool:
-        """Some members refused, too few to be believed: others have to be asked."""
+        """Whether any node has refused the transaction, so that other nodes must confirm the
+        refusal.
+        """
         return bool(self._refusals)
 
     def refused(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
-        """Record a refusal that a retry would not change, by the node with this TLS key. Returns the error to raise once f+1 members
-        refused, else None."""
+        """Record a non-retryable refusal from the node with this TLS key. Return the error to raise
+        once f+1 validators have refused, else None.
+        """
         if why.reason is RejectReason.PAST_DEADLINE:
             self.sent = self.late = True
             return None
@@ -102,21 +116,23 @@ class Tracker:
         if self._agree(lambda each: isinstance(each, Denied)):
             return self.closing_error(
                 why.message
-            )  # these nodes deny us access, so they cannot report the outcome
+            )  # These nodes deny access, so they cannot report the outcome.
         return None
 
     def _agree(self, counts: Callable[[NotAccepted | Denied], bool]) -> bool:
-        """Whether f+1 members gave a refusal for which `counts` is true, so that one of them is honest."""
+        """Return whether f+1 validators, and so at least one honest one, gave a refusal that
+        satisfies `counts`.
+        """
         told = {key for key, why in self._refusals.items() if counts(why)}
         return self._voices.suffice(told)
 
     def closing_error(self, why: str) -> WalletError:
-        """The error to raise when time is up."""
+        """Return the error to raise when the submission gives up."""
         reference = self.signed.reference
         if self.waits is not None:
             why = self.waits.sentence
         if self.sent:
-            return OutcomeUnknown(f"No final answer: {why}", reference)
+            return OutcomeUnknown(f"The final outcome is unknown: {why}", reference)
         for error in (*self._refusals.values(), self.full, self.distrust):
             if error is not None:
                 return error.about(reference)
@@ -124,10 +140,14 @@ class Tracker:
 
 
 class Retrying:
-    """Sends one transaction until its outcome is known. `give_up_s`: seconds from now after which to stop (None: only the deadline ends it).
+    """Submits one transaction, with retries, until its outcome is known.
 
-    `sent_before`: an earlier call may have handed these bytes over. `height_before`: a block that was certified before this call.
-    `fresh`: the bytes were signed for this call, so nobody else has them.
+    Args:
+        give_up_s: Seconds after which to give up. If None, only the transaction's deadline ends the
+            retries.
+        sent_before: Whether an earlier call may have submitted these bytes.
+        height_before: The height of a block that was certified before this call.
+        fresh: Whether the bytes were signed for this call, so that no other party has them.
     """
 
     def __init__(
@@ -159,7 +179,9 @@ class Retrying:
         self._last_silence = ""
 
     async def run(self) -> Outcome:
-        """Returns an outcome that is at least as far as `wait` asks. Raises kinds of `WalletError`, see `errors`."""
+        """Return an outcome that has reached at least the state `wait`, or raise a
+        `WalletError`.
+        """
         with request_id():
             return marked(await self._run())
 
@@ -169,7 +191,8 @@ class Retrying:
         except NotAccepted as refusal:
             if self._fresh:
                 raise
-            # No node takes it now, but an earlier call may have sent it, and then it may be in a block.
+            # The nodes refuse it now, but an earlier call may have submitted it, so it may be in a
+            # block.
             found = await self._found_after_all()
             if found is None:
                 raise refusal.of_this_request() from None
@@ -195,7 +218,7 @@ class Retrying:
             pause_s = min(2 * pause_s, patience.pause_s_max)
 
     async def _found_after_all(self) -> FinalOutcome | None:
-        """The final outcome of these bytes if a node has their receipt, else None."""
+        """Return the transaction's final outcome if any node has its receipt, else None."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._endpoints.patience.answer_s):
                 for endpoint in self._endpoints.ordered():
@@ -225,7 +248,8 @@ class Retrying:
         finally:
             self._asked += 1
         outcome = self._heard(endpoint, answer)
-        if self._tracker.sent:  # a refusal is quick, and says nothing about the node's pace
+        # Refusals are fast, so they do not count towards the node's latency.
+        if self._tracker.sent:
             self._endpoints.took(endpoint, self._wait, began_s, done=outcome is not None)
         return outcome
 
@@ -247,13 +271,15 @@ class Retrying:
         try:
             return self._hear(endpoint, answer)
         except Untrusted as untrusted:
-            self._tracker.sent = True  # a lying node may have passed the bytes on
+            self._tracker.sent = True  # A malicious node may have forwarded the bytes.
             self._tracker.distrust = untrusted
             self._endpoints.failed(endpoint, untrusted.message, self._endpoints.patience.rest_s_max)
             return None
 
     def _hear(self, endpoint: Endpoint, answer: HttpAnswer) -> Outcome | None:
-        """The outcome that an answer proves, None to go on asking. Raises a refusal once f+1 members gave it, or `Untrusted`."""
+        """Return the outcome that a response proves, or None to keep trying. Raise a refusal once
+        f+1 validators have given one, or `Untrusted`.
+        """
         try:
             results = read_json(answer, SubmitAnswer).results
         except (NotAccepted, Denied) as why:
@@ -261,7 +287,7 @@ class Retrying:
             return None
         except Archived:
             self._tracker.sent = (
-                True  # ordered long ago, and pruned on this node: others may have the block
+                True  # This node has pruned the transaction's block; other nodes may still have it.
             )
             self._endpoints.well(endpoint)
             return None
@@ -269,12 +295,14 @@ class Retrying:
             raise
         except (
             WalletError
-        ) as trouble:  # such as 500 and 503: the node had it, and cannot say what became of it
+            # For example HTTP 500 or 503: the node received the transaction but cannot report its
+            # state.
+        ) as trouble:
             self._tracker.sent = True
             self._endpoints.failed(endpoint, trouble.message, answer.retry_after_s)
             return None
         if len(results) != 1:
-            raise Untrusted(f"{endpoint.name} gave {len(results)} results for one transaction")
+            raise Untrusted(f"{endpoint.name} returned {len(results)} results for one transaction")
         (result,) = results
         if result.state == "refused":
             code = result.reason or ""
@@ -290,7 +318,7 @@ class Retrying:
         return outcome if RANK[result.state] >= RANK[self._wait] else None
 
     def _outcome(self, endpoint: Endpoint, result: SubmitResult) -> Outcome:
-        """The result as an outcome whose evidence has been verified."""
+        """Verify a node's submission result and convert it to an outcome."""
         if result.state in ("waiting", "final"):
             return self._checker.receipt_document(endpoint.name, result.receipt, self._signed)
         if result.state == "accepted":
@@ -322,7 +350,7 @@ class Retrying:
         if self._endpoints.closed:
             raise self._tracker.closing_error("the wallet was closed")
         if self._give_up_s is not None and passed_s >= self._give_up_s:
-            raise self._tracker.closing_error(f"waited {passed_s:.1f} s")
+            raise self._tracker.closing_error(f"timed out after {passed_s:.1f} s")
         if (
             not self._reached_anybody
             and not self._tracker.sent
@@ -331,16 +359,18 @@ class Retrying:
             raise self._tracker.closing_error(self._last_silence)
 
     def _stop_if_late(self) -> None:
-        """Give up once the deadline lies `after_deadline_s` back: no node takes the bytes any more."""
+        """Give up once the deadline passed more than `after_deadline_s` ago, because no node
+        accepts the transaction any longer.
+        """
         after_ms = self._endpoints.patience.after_deadline_s * 1_000
         if self._now_ms() > self._signed.valid_until_ms + after_ms:
             raise self._tracker.closing_error(
-                "its deadline has passed, without proof of what became of it"
+                "the transaction's deadline has passed, but no node has proven its outcome"
             )
 
 
 def told_of_before(outcome: T, height_before: int) -> T:
-    """The outcome, marked as an earlier one (`before`) if its block is older than the call."""
+    """Mark the outcome as a repeat if its block predates the current call."""
     height = outcome.height if isinstance(outcome, Proven) else None
     return outcome if height is None or height > height_before else before(outcome)
 
@@ -348,13 +378,15 @@ def told_of_before(outcome: T, height_before: int) -> T:
 async def prove_expired(
     endpoints: Endpoints, checker: Checker, signed: Signed
 ) -> FinalOutcome | None:
-    """The final outcome of a transaction whose deadline has passed: from its receipt, or `Expired` on the word of f+1 members. None if
-    neither can be had.
+    """Determine the final outcome of a transaction whose deadline has passed, or return None if
+    that is not possible yet.
 
-    Each member first shows a certified block later than the deadline and is then asked for the transaction, which an honest member
-    has by then if it was ordered.
+    The outcome comes from its receipt, or is `Expired` if f+1 validators report that they have
+    none. Each validator must first show a certified block later than the deadline. By then an
+    honest validator has the transaction if it was ever ordered.
     """
-    without: dict[bytes, tuple[str, int, int]] = {}  # by key: two addresses are one member
+    # Keyed by TLS key, because one validator may have two addresses.
+    without: dict[bytes, tuple[str, int, int]] = {}
     waits = False
     for endpoint in endpoints.ordered():
         try:
@@ -380,9 +412,10 @@ async def prove_expired(
         if checker.is_member(answer.key) and way.keys == {answer.key}:
             without[answer.key] = (answer.node, header.time_ms, header.height)
     if waits:
-        return None  # it was ordered in time, so its deadline does not end it
+        return None  # It was ordered in time, so the deadline no longer applies.
     if len(without) <= checker.members.faults:
-        return None  # `Wallet.resolve` has proof from any one node once the deadline's window is closed
+        # `Wallet.resolve` can get a proof from any single node once the expiry window closes.
+        return None
     time_ms, height = min((time_ms, height) for _, time_ms, height in without.values())
     evidence = DeadlineEvidence(
         time_ms, height, tuple(sorted(name for name, _, _ in without.values()))
@@ -393,7 +426,9 @@ async def prove_expired(
 async def find_receipt(
     endpoints: Endpoints, checker: Checker, endpoint: Endpoint, signed: Signed
 ) -> ReceiptOutcome | None:
-    """One node's receipt of this transaction, verified; None if the node has none. `Silent` or `WalletError`."""
+    """Fetch and verify one node's receipt for the transaction. Return None if it has none; raise
+    `Silent` or `WalletError` on failure.
+    """
     reference = signed.reference
     for query in (f"body_id={reference.body_id.hex()}", f"digest={reference.digest.hex()}"):
         path = receipt_path(reference, signed.valid_until_ms)
@@ -407,6 +442,8 @@ async def find_receipt(
 
 
 def receipt_path(reference: Reference, valid_until_ms: int) -> str:
-    """The path of a receipt. With the deadline a node can tell whether a transaction that it lacks may have been in a pruned block."""
+    """Return the URL path of a transaction's receipt. The deadline lets a node tell whether an
+    unknown transaction could be in a pruned block.
+    """
     account, id_ = reference.account.hex(), reference.id.hex()
     return f"/v1/receipts/{account}/{id_}?valid_until_ms={valid_until_ms}"

@@ -1,11 +1,14 @@
-"""Has this (account, id) ever had an outcome? Asked before anything is signed anew under an id that somebody chose.
+"""Looks up whether an (account, id) pair has ever had an outcome. The wallet checks this before it
+signs with an id that the caller chose.
 
-The ledger keeps an id for about two days (`id_reserved_ms`) and then lets it be used again. Whoever repeats a payment later finds out here
-what became of the first one: from the nodes, and from the books where the nodes have pruned their old blocks.
-Decided here: whose word suffices for "never". Not here: what to do with the answer (`submission.idempotency`).
+The ledger reserves an id for about two days (`id_reserved_ms`) and then allows it to be reused. For
+a later retry, this module finds the original outcome on the nodes, or in the books service if the
+nodes have pruned old blocks. It decides which sources suffice to conclude that an id is unused;
+`Earlier` acts on the result.
 
-Sign on a "never" with a deadline that counts from *before* the question: then a process that slept in between signs what is too late to be
-ordered, and the ledger itself refuses whatever was paid since the question.
+After an "unused" result, sign with a deadline that starts before the lookup. If the process is
+suspended in between, its transaction is then too late to be ordered, and the ledger itself rejects
+a duplicate of any payment made since the lookup.
 """
 
 import asyncio
@@ -37,42 +40,52 @@ if TYPE_CHECKING:
     from tallystick.wallet.reads.node_reader import Reader
 
 COMPANY_S: Final = 0.3
-"""If a node has not answered by then, the next one is asked as well."""
+"""Seconds to wait for a node before also querying the next one."""
 
 CANNOT_TELL_S: Final = 60.0
-"""For so long the nodes are not asked again after they had pruned too much to tell, or did not let this token ask."""
+"""Seconds to skip the nodes after they reported pruned blocks or denied the token."""
 
 RECENT_S: Final = 600.0
-"""How old the height may be that the books must have reached; a quarter of `max_validity_ms` where that is less."""
+"""Maximum age in seconds of the height that the books service must have reached. Capped at a
+quarter of `max_validity_ms`.
+"""
 
 HEIGHT_WAIT_S: Final = 2.0
-"""How long the nodes may take to name that height."""
+"""Timeout in seconds for fetching that height from the nodes."""
 
-UNKNOWN: Final = "Nothing was sent: nobody can say now whether this id was used before"
-UNKNOWN_HINT: Final = "Try again under the same id once they answer."
+UNKNOWN: Final = "Nothing was sent: could not check whether this id was used before"
+UNKNOWN_HINT: Final = "Retry with the same id when the servers are reachable."
 
 
 class Word(StrEnum):
-    """Whose word it is that an id has had no outcome."""
+    """The source of the conclusion that an id has no outcome."""
 
     MEMBERS = "members"
-    """f+1 members that have every block say so: one of them is honest."""
+    """f+1 validators with the full block history report none, and at least one of them is
+    honest.
+    """
     BOOKS = "books"
-    """The nodes have pruned old blocks. The network's books have them all and know of none: the word of one server."""
+    """The nodes have pruned old blocks, and the books service, which has them all, reports none.
+    This trusts a single server.
+    """
     LEDGER = "ledger"
-    """Nobody who remembers older blocks can be asked: they are pruned and `network.json` names no books, or this token may not ask. Only the
-    ledger's own reservation protects, for about two days."""
+    """The full history is unavailable: the nodes have pruned it and `network.json` lists no books
+    service, or the token may not read it. Only the ledger's reservation, about two days, prevents
+    duplicates.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class NoOutcome:
-    """No outcome under the id is known."""
+    """The result of a lookup that found no outcome for an id."""
 
     word: Word
 
     @property
     def ever(self) -> bool:
-        """Whether it counts for all time, and not only for as long as the ledger reserves ids."""
+        """Whether the result covers the full history, rather than only the ledger's reservation
+        period.
+        """
         return self.word is not Word.LEDGER
 
     def __bool__(self) -> bool:
@@ -80,7 +93,7 @@ class NoOutcome:
 
 
 class UsedIds:
-    """Asks for one wallet whether ids were used."""
+    """Looks up whether idempotency keys were used before, for one wallet."""
 
     def __init__(
         self, endpoints: Endpoints, reader: "Reader", checker: Checker, books: "BooksClient"
@@ -96,14 +109,18 @@ class UsedIds:
     async def outcome_ever(
         self, account: AccountId, id_: PaymentId, timeout_s: float | None = None
     ) -> ReceiptOutcome | NoOutcome:
-        """The outcome that a transaction under (account, id) has ever had, of whatever age; of several, the newest.
+        """Return the latest outcome for (account, id), however old.
 
-        - `Settled`, `Rejected`, `Expired` or `Interim`: proven, by a verified receipt.
-        - `NoOutcome`: nobody's proof. Its `word` says whose word it is, and `ever` whether it covers more than the ledger's reservation.
-          What still waits to be ordered has no outcome either; of two under one id the ledger takes one.
+        Returns:
+            `Settled`, `Rejected`, `Expired` or `Interim` with a verified receipt, or else
+            `NoOutcome`. That is not a proof: its `word` gives the source, and `ever` tells whether
+            it covers the full history. A transaction that is not ordered yet also has no outcome;
+            of two with the same id, the ledger accepts one.
 
-        Raises `Archived` if there was one whose receipt nobody shows: do not pay again. Raises `Unreachable` if those who would know do
-        not answer, asked again and again for `timeout_s` (None: `Patience.unreachable_s`): nothing is known then, so sign nothing.
+        Raises:
+            Archived: The id was used, but its receipt is unavailable. Do not pay again.
+            Unreachable: Too few servers responded within `timeout_s` (by default
+                `Timeouts.unreachable_s`). Do not sign.
         """
         patience = self._endpoints.patience
         limit_s = patience.unreachable_s if timeout_s is None else timeout_s
@@ -119,7 +136,7 @@ class UsedIds:
             pause_s = min(2 * pause_s, patience.pause_s_max)
 
     async def _round(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | NoOutcome:
-        """Ask everybody who may know, once. `Unreachable` if too few of them answer."""
+        """Query each source of history once. Raise `Unreachable` if too few respond."""
         if time.monotonic() < self._denied_until_s:
             return NoOutcome(Word.LEDGER)
         if self._books.known and time.monotonic() < self._pruned_until_s:
@@ -134,8 +151,8 @@ class UsedIds:
         if members.pruned:
             return await self._after_pruning(members, account, id_)
         if not members.deny:
-            raise Unreachable(members.silence or "too few members answer")
-        if self._books.known:  # they answer tokens that are bound to single accounts
+            raise Unreachable(members.silence or "too few validators responded")
+        if self._books.known:  # The books service accepts tokens that are bound to accounts.
             with suppress(Unreachable):
                 return await self._ask_books(account, id_)
         self._denied_until_s = time.monotonic() + CANNOT_TELL_S
@@ -144,12 +161,14 @@ class UsedIds:
     async def _after_pruning(
         self, members: "_Members", account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
-        """Return what the books know, where nodes have pruned. `Archived` if members remember that the id was used, and nobody shows for what."""
+        """Look up an id in the books service after nodes reported pruned blocks. Raise `Archived`
+        if validators report it as used and no receipt is available.
+        """
         if not self._books.known:
             if members.used:
                 raise Archived(members.used)
-            if not members.answered:  # the silent ones may have every block
-                raise Unreachable(members.silence or "too few members answer")
+            if not members.answered:  # The unresponsive nodes may have the full history.
+                raise Unreachable(members.silence or "too few validators responded")
             return NoOutcome(Word.LEDGER)
         if not members.used:
             self._pruned_until_s = time.monotonic() + CANNOT_TELL_S
@@ -167,23 +186,28 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         except WalletError as error:
             raise Unreachable(
-                f"the nodes have pruned old blocks, and from the books: {error.message}"
+                "the nodes have pruned old blocks, and the books service lookup failed: "
+                f"{error.message}"
             ) from None
         return NoOutcome(Word.BOOKS) if found is None else found
 
     async def _recent_height(self) -> int:
-        """A height that the books must have reached. What they may still lack is so new that the ledger keeps its ids."""
+        """Return a recent height that the books service must have reached. The ledger still
+        reserves all ids in later blocks.
+        """
         recent_s = min(RECENT_S, self._checker.genesis.parameters.max_validity_ms / 4_000)
         if time.monotonic() - self._height_s > recent_s:
             height = await self._reader.height(HEIGHT_WAIT_S)
             if not height:
-                raise Unreachable("too few members say how far the ledger is")
+                raise Unreachable("too few validators reported the ledger's height")
             self._height, self._height_s = height, time.monotonic()
         return max(self._height, self._checker.height)
 
 
 class _Members:
-    """One round of questions to the nodes. f+1 are asked at once, and others in the place of those who cannot tell."""
+    """One round of id lookups on the nodes. It queries f+1 concurrently, and replaces any that
+    cannot answer.
+    """
 
     def __init__(
         self, endpoints: Endpoints, checker: Checker, account: AccountId, id_: PaymentId
@@ -194,36 +218,40 @@ class _Members:
         self._id = id_
         self._voices = Voices(checker, endpoints)
         self._never: set[bytes] = set()
-        """Keys of those who have every block and know of no outcome."""
+        """TLS keys of the nodes that have the full history and report no outcome."""
         self._denying: set[bytes] = set()
         self._remembering: set[bytes] = set()
         self._heard_from: set[bytes] = set()
         self.pruned = False
         self.used = self.silence = ""
-        """Who says that the id was used, and shows no receipt; and why somebody gave no answer."""
+        """`used` describes a node's report that the id was used in a pruned block; `silence`
+        describes the last failed request.
+        """
 
     @property
     def agree(self) -> bool:
-        """Whether f+1 members say that there never was an outcome."""
+        """Whether f+1 validators report that the id never had an outcome."""
         return self._voices.suffice(self._never)
 
     @property
     def deny(self) -> bool:
-        """Whether f+1 members say that this token may not ask."""
+        """Whether f+1 validators deny this token access."""
         return self._voices.suffice(self._denying)
 
     @property
     def remember(self) -> bool:
-        """Whether f+1 members name a pruned block in which the id was used."""
+        """Whether f+1 validators report a pruned block in which the id was used."""
         return self._voices.suffice(self._remembering)
 
     @property
     def answered(self) -> bool:
-        """Whether f+1 members have answered at all."""
+        """Whether f+1 validators have responded."""
         return self._voices.suffice(self._heard_from)
 
     async def ask(self) -> ReceiptOutcome | None:
-        """The first proven outcome; None once f+1 members know of none, or everybody was asked."""
+        """Return the first proven outcome, or None once f+1 validators report none or all nodes
+        have been queried.
+        """
         left, at_once = self._endpoints.ordered(), self._voices.needed
         under_way: set[asyncio.Task[ReceiptOutcome | None]] = set()
         try:
@@ -245,11 +273,14 @@ class _Members:
                 task.cancel()
 
     async def _one(self, endpoint: Endpoint) -> ReceiptOutcome | None:
-        """One node's verified receipt; None if it has none, which is then noted."""
+        """Return the verified outcome from one node. If it has none, record its response and return
+        None.
+        """
         began_s = self._endpoints.asked(endpoint, READ)
         try:
             if self._endpoints.balanced and endpoint.keys & self._heard_from:
-                async with self._endpoints.anew(endpoint) as way:  # to another node, perhaps
+                # This may reach a different node.
+                async with self._endpoints.anew(endpoint) as way:
                     answer = await self._call(way)
             else:
                 answer = await self._call(endpoint)
@@ -284,18 +315,18 @@ class _Members:
             self.pruned = True
             if _names_a_block(answer):
                 self._remembering.add(answer.key)
-                self.used = f"{answer.node} says that this id was used: {archived.message}"
+                self.used = f"{answer.node} reports that this id was used: {archived.message}"
             return None
         return self._checker.receipt_of_id(answer.node, document, self._account, self._id, None)
 
 
 class _Pruned(msgspec.Struct, frozen=True):
     height: int | None = None
-    """The block of the transaction, if the node still knows it."""
+    """The height of the transaction's block, if the node still knows it."""
 
 
 def _names_a_block(answer: HttpAnswer) -> bool:
-    """Whether a node that has pruned the transaction still knows that there was one."""
+    """Return whether a "pruned" response gives the height of the block that used the id."""
     try:
         return msgspec.json.decode(answer.body, type=_Pruned).height is not None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

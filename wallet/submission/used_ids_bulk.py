@@ -1,6 +1,7 @@
-"""Finds out quickly which of many ids may have been used, and what has settled under them: a list has thousands of payments.
+"""Checks many idempotency keys in a few requests, for payment files with thousands of payments.
 
-Decided here: whose word suffices for "never", as in `submission.used_ids`. Not here: what became of an id that was used.
+It finds the ids that may have been used and the payments that settled with them. As in `UsedIds`,
+an id counts as unused only if f+1 validators say so. Other outcomes must be looked up individually.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,10 +22,10 @@ from tallystick.wallet.verification.quorum import Voices
 from tallystick.wallet.verification.response_checks import Checker
 
 IDS_MAX: Final = 2_048
-"""In one question; a node takes no more."""
+"""Maximum ids per request, which is the nodes' limit."""
 
 ROUNDS_BEHIND_A_BALANCER: Final = 4
-"""How often it is asked for one answer each by different nodes."""
+"""Rounds of requests to a load balancer, to collect responses from enough different nodes."""
 
 
 class _Used(Struct, frozen=True):
@@ -37,9 +38,11 @@ class _Used(Struct, frozen=True):
 async def perhaps_used(
     endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes]:
-    """Return the ids that the account may have used. Of all others f+1 members that have every block say that they never were.
+    """Return the ids that the account may have used. For the rest, f+1 validators with the full
+    history report no use.
 
-    These are all ids where too few can tell: nodes of an earlier release, nodes without old blocks, a token that may not ask.
+    If too few validators can answer, all unchecked ids are returned. That happens with older
+    releases, pruned nodes, or a token without read access.
     """
     found: set[bytes] = set()
     for first in range(0, len(ids), IDS_MAX):
@@ -54,14 +57,16 @@ async def perhaps_used(
 async def settled_among(
     endpoints: Endpoints, checker: Checker, digester: Digester, account: bytes, ids: Sequence[bytes]
 ) -> dict[bytes, Settled]:
-    """Return by id what has settled under these ids, each with its verified receipt. Others may have been left out: ask for each alone."""
+    """Return the verified settled payments among `ids`, keyed by id. The result may be incomplete,
+    so look up missing ids individually.
+    """
     found: dict[bytes, Settled] = {}
     left = list(ids)
     while left:
         some, left = left[:IDS_MAX], left[IDS_MAX:]
         new = await _settled(endpoints, checker, digester, account, some)
         found |= new
-        if new:  # an answer has room for so many receipts: the others are asked for again
+        if new:  # A response holds a limited number of receipts, so request the rest again.
             left += [each for each in some if each not in new]
     return found
 
@@ -69,7 +74,7 @@ async def settled_among(
 async def _settled(
     endpoints: Endpoints, checker: Checker, digester: Digester, account: bytes, ids: Sequence[bytes]
 ) -> dict[bytes, Settled]:
-    """What the first node shows that has evidence for it."""
+    """Return the settled payments from the first node that proves any."""
     for endpoint in endpoints.ordered():
         with suppress(Silent, WalletError):
             answer = await _ask(endpoints, endpoint, account, ids, "?receipts=yes")
@@ -92,7 +97,8 @@ def _verified(
             if ours is None or ours.reference.account != account:
                 continue
             outcome = checker.bundle_item(node, bundle, item, ours)
-            # That it settled shows that it was authorised. Of a rejection `submission.used_ids` asks more.
+            # Settlement proves that the transaction was authorised. A rejection needs the further
+            # checks in `UsedIds`.
             if isinstance(outcome, Settled):
                 found[ours.reference.id] = outcome
     return found
@@ -101,7 +107,9 @@ def _verified(
 async def _used(
     endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes] | None:
-    """The union of what f+1 members call used; None if too few tell."""
+    """Return the union of the ids that f+1 validators report as used, or None if too few
+    respond.
+    """
     voices, told, used = Voices(checker, endpoints), set[bytes](), set[bytes]()
     for endpoint in _ways(endpoints):
         with suppress(Silent, WalletError):

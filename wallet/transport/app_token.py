@@ -1,10 +1,11 @@
-"""`AppToken`: an app's own token from its bank's issuer (client credentials, RFC 6749, 4.4), renewed before it expires.
+"""Fetches an application's access token from its bank's identity provider and renews it before it
+expires (client credentials grant, RFC 6749 section 4.4).
 
     token = AppToken.load("payments.toml")
     async with Wallet.connect("network.json", signer, token=token) as wallet: ...
 
-Decided here: when a new token is asked for. While the issuer is silent, the old one is used until it expires. Not here: what a token
-permits, which its issuer and the nodes decide.
+While the identity provider is unavailable, the current token is used until it expires. The provider
+and the nodes determine what a token permits.
 """
 
 import asyncio
@@ -24,16 +25,16 @@ if TYPE_CHECKING:
 
 FILE_BYTES_MAX: Final = 64 * 1024
 EARLY: Final = 0.2
-"""A token is renewed when this part of its time is left."""
+"""A token is renewed when this fraction of its lifetime remains."""
 AGAIN_S: Final = 5.0
-"""Between two attempts to renew one that still works."""
+"""Seconds between attempts to renew a token that is still valid."""
 _FIELDS: Final = frozenset(
     {"issuer", "client", "secret", "authority", "certificate", "key", "scope"}
 )
 
 
 class AppToken:
-    """The token of one app. Give it to a wallet in the place of a token's text."""
+    """An OAuth 2.0 access token that renews itself. Pass it to a wallet as `token`."""
 
     def __init__(
         self,
@@ -46,9 +47,19 @@ class AppToken:
         scope: str = "",
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`issuer`: its address, as its tokens name it. `authority`: PEM file of those whose TLS certificates are believed there; None: the
-        system's. `certificate`: files of a client certificate and its key, for an issuer that binds tokens to it. `scope`: what to ask for,
-        with spaces between, at an issuer that gives nothing unasked."""
+        """Configure the client credentials. No request is made until a token is needed.
+
+        Args:
+            issuer: The identity provider's URL, exactly as it appears in its tokens.
+            client: The application's client id.
+            secret: The client secret. Leave it empty to authenticate by certificate.
+            authority: A PEM file of certificate authorities to trust for the provider's TLS
+                certificate. Defaults to the system's trust store.
+            certificate: The paths of a client certificate and its key, for a provider that binds
+                tokens to a certificate.
+            scope: Space-separated scopes to request, for a provider that grants none by default.
+            clock_s: A monotonic clock in seconds, for tests.
+        """
         self.issuer, self.client, self.scope = issuer, client, scope
         self.certificate = certificate
         self._secret, self._authority, self._clock_s = secret, authority, clock_s
@@ -59,22 +70,40 @@ class AppToken:
 
     @classmethod
     def load(cls, path: Path | str) -> "AppToken":
-        """Read a TOML file with `issuer` and `client`, and with `secret` or `certificate` and `key`, which name files beside it; perhaps
-        `authority` and `scope`. `BadFile` says what is wrong."""
+        """Load client credentials from a TOML file.
+
+        The file must set `issuer`, `client`, and either `secret` or both `certificate` and `key`.
+        `authority` and `scope` are optional. `secret`, `certificate`, `key` and `authority` are
+        file paths, relative to the TOML file.
+
+        Args:
+            path: The path of the TOML file.
+
+        Returns:
+            The configured token source.
+
+        Raises:
+            BadFile: A file cannot be read, or a setting is missing or invalid.
+        """
         path = Path(path)
-        hint = "It names `issuer`, `client` and `secret`, or `certificate` and `key`."
+        hint = (
+            "The file must set `issuer`, `client`, and either `secret` or `certificate` and `key`."
+        )
         try:
             found = tomllib.loads(read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig"))
         except ValueError as error:
-            raise BadFile(f"{path} is not TOML: {error}", hint=hint) from None
+            raise BadFile(f"{path} is not valid TOML: {error}", hint=hint) from None
         for name, value in found.items():
             if name not in _FIELDS or not isinstance(value, str) or not value:
-                raise BadFile(f"{path}: {name} is no setting of an app, or not text", hint=hint)
+                raise BadFile(
+                    f"{path}: {name} is not a known setting, or its value is not a non-empty string",
+                    hint=hint,
+                )
         for name in ("issuer", "client"):
             if name not in found:
                 raise BadFile(f"{path}: {name} is missing", hint=hint)
         if ("certificate" in found) != ("key" in found) or not {"secret", "key"} & set(found):
-            raise BadFile(f"{path}: wants secret, or certificate and key", hint=hint)
+            raise BadFile(f"{path}: set either secret, or both certificate and key", hint=hint)
         files = {
             name: path.parent / found[name]
             for name in ("secret", "authority", "certificate", "key")
@@ -102,7 +131,7 @@ class AppToken:
         )
 
     def __eq__(self, other: object) -> bool:
-        """Whether both ask the same issuer for the same app."""
+        """Return whether both objects have the same identity provider and client settings."""
         return isinstance(other, AppToken) and self._settings() == other._settings()
 
     def __hash__(self) -> int:
@@ -112,7 +141,14 @@ class AppToken:
         return f"AppToken({self.issuer!r}, {self.client!r})"
 
     async def current(self) -> str:
-        """Return a token that works now. `OperationalError` says why there is none."""
+        """Return a valid access token, and renew it first if it expires soon.
+
+        Returns:
+            The bearer token.
+
+        Raises:
+            OperationalError: The identity provider issued no token and no valid one is cached.
+        """
         async with self._gate:
             age_s = self._clock_s() - self._since_s
             granted = self._granted
@@ -132,7 +168,11 @@ class AppToken:
             return self._granted.token
 
     def refused(self, token: str) -> None:
-        """Forget this token: a node does not take it any more."""
+        """Discard a cached token that a node has rejected, so that the next call fetches a new one.
+
+        Args:
+            token: The rejected token.
+        """
         if self._granted is not None and self._granted.token == token:
             self._granted = None
 

@@ -1,4 +1,6 @@
-"""`Wallet.connect(…)` can be awaited or used with `async with`. Both first check that a node answers for the right network."""
+"""The return value of `Wallet.connect`, which supports both `await` and `async with`. Either way it
+first checks that a node of the right network responds.
+"""
 
 from collections.abc import Callable, Generator
 from types import TracebackType
@@ -6,13 +8,13 @@ from typing import Any, Generic, Protocol, TypeVar
 
 
 class Greeting(Protocol):
-    """Asks nodes who they are (`node_reader.Reader`)."""
+    """An object that can check which network the nodes belong to, such as `Reader`."""
 
     async def greet(self) -> None: ...
 
 
 class Connectable(Protocol):
-    """What a wallet has to be for this."""
+    """The part of the wallet interface that `Connecting` requires."""
 
     @property
     def reader(self) -> Greeting: ...
@@ -23,7 +25,7 @@ W = TypeVar("W", bound=Connectable)
 
 
 class Connecting(Generic[W]):
-    """What `Wallet.connect` returns: awaitable, and an asynchronous context manager."""
+    """A pending wallet connection. Await it or use it as an asynchronous context manager."""
 
     def __init__(self, make: Callable[[], W]) -> None:
         self._make = make

@@ -1,9 +1,11 @@
-"""Chooses which node to ask next, and asks it within bounds.
+"""Selects the next node to query and sends it HTTP requests with time and size limits.
 
-Decided here: the order of nodes and the bounds of every call. Healthy nodes are asked in the file's order. One that was silent or lied
-is asked last for a while, longer each time; one much slower than the quickest comes behind the others and is tried again now and
-then. A failed call says whether our bytes may have reached the node, since then the payment may settle.
-Not here: when a payment goes to another node (`submission.retry`), HTTP itself (`transport.http`), what an answer means (`transport.responses`), whether it is true (`verification.response_checks`).
+Healthy nodes are tried in the order of the network file. A node that fails to respond or returns
+false data moves to the end, with exponential backoff. A node that is much slower than the fastest
+is ranked lower and probed occasionally. A failed request reports whether its bytes may have reached
+the node, because the payment may then still settle.
+
+`Retrying` decides when a payment moves to another node, and `Checker` verifies the responses.
 """
 
 import asyncio
@@ -26,73 +28,99 @@ if TYPE_CHECKING:
     import aiohttp
 
 ANSWER_BYTES_MAX = bounds.FRAME_BYTES_MAX
-"""One HTTP answer. A bulk answer holds a bundle for each block."""
+"""Maximum size of an HTTP response. A bulk response contains one bundle per block."""
 
 CONNECTIONS_PER_NODE = 32
-"""Open connections to one node. More calls wait for one of them, and go to the next node if that takes too long."""
+"""Maximum open connections per node. Further requests wait for a free connection, and move to the
+next node on timeout.
+"""
 
 WAYS_MAX = 4
-"""Endpoints that one balancer counts as: a wallet asks the next of them when the node behind one is silent or refuses."""
+"""Maximum number of endpoints that represent one load balancer. The wallet tries the next of them
+if the node behind one fails or refuses.
+"""
 
 CALLS_WITHOUT_CROWD = 4
-"""Calls to one node at the same time. With n times as many, each may take n times as long."""
+"""Concurrent requests per node that the base timeout allows for. With n times as many requests, the
+timeout is n times as long.
+"""
 
 READ = "read"
-"""A plain question. Nodes are compared by how long they take for the same kind of work."""
+"""Request type for simple queries. Node latency is tracked separately for each request type."""
 BULK = "bulk"
-"""A chunk of many payments."""
+"""Request type for a chunk of a bulk submission."""
 
 ALIKE = {BULK: (4.0, 1.0)}
-"""By kind of work: (factor, seconds). A node is slow if it takes more than factor times the quickest, and so many seconds more."""
+"""Slowness thresholds by request type, as (factor, seconds). A node is slow if its latency exceeds
+factor * fastest + seconds.
+"""
 ALIKE_USUALLY = (2.0, 0.2)
 
 TRY_AGAIN_S = 60.0
-"""A slow node is tried again after this long, by one call: it may have become quick."""
+"""Seconds after which one request probes a slow node to see whether it has recovered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """How long the wallet waits, in seconds. Tests make all of it tiny."""
+    """The SDK's timeouts and retry delays, in seconds. Pass an instance to a wallet as
+    `patience`.
+    """
 
     connect_s: float = 2.0
-    """TCP and TLS to one node."""
+    """Timeout for the TCP connection and TLS handshake with one node."""
     attempt_s: float = 5.0
-    """How long one node may take for a payment before another is asked as well."""
+    """Maximum time that one node gets for a payment before it is also sent to the next node."""
     bulk_s: float = 15.0
-    """How long one node may take for a chunk of many payments."""
+    """Time that one node gets for a chunk of a bulk submission."""
     answer_s: float = 2.0
-    """What a node may take beyond the time-out that it was given, and for any plain question."""
+    """Timeout for a simple query, and the grace period beyond a timeout that was sent to the
+    node.
+    """
     pause_s: float = 0.1
-    """Between two rounds over all nodes; doubles up to `pause_s_max`."""
+    """Initial delay between rounds over all nodes. It doubles up to `pause_s_max`."""
     pause_s_max: float = 2.0
     rest_s: float = 0.5
-    """A node that failed once is asked last for this long; doubles with each failure up to `rest_s_max`."""
+    """How long a node is tried last after one failure. It doubles with each failure up to
+    `rest_s_max`.
+    """
     rest_s_max: float = 30.0
     unreachable_s: float = 15.0
-    """If no node could be reached at all for this long, and nothing left this machine, give up."""
+    """Give up after this long if no node was reachable and nothing was sent."""
     after_deadline_s: float = 60.0
-    """How long to look for proof, after its deadline, that a transaction can never settle."""
+    """How long after a transaction's deadline to keep looking for proof that it can never
+    settle.
+    """
     first_s: float = 1.0
-    """`attempt_s` of the first node that is asked. It doubles from node to node, and is longer if payments usually take longer."""
+    """Time that the first node gets for a payment. It doubles for each further node up to
+    `attempt_s`, and grows if payments are usually slower.
+    """
 
 
 Patience = Timeouts
 """The earlier name of `Timeouts`, kept for compatibility."""
 
 PATIENCE = Timeouts()
-"""The defaults."""
+"""The default timeouts."""
 
 
-NOT_ASKED = "was not asked"
-"""How the sentence about a node begins that got no request, since there was no token to send with it."""
+NOT_ASKED = "was not contacted"
+"""Prefix of the error message for a node that received no request because no token was
+available.
+"""
 
 
 _FORGOTTEN: list[object] = []
-"""Connections of a parent process, kept so that nothing tidies them up."""
+"""Connections inherited from a parent process, kept referenced so that garbage collection does not
+close them.
+"""
 
 
 class Silent(Exception):
-    """No usable HTTP answer. `sent`: our bytes may have reached the node. `asked`: False if no connection was free."""
+    """A node returned no usable HTTP response.
+
+    `sent` is True if the request may have reached the node. `asked` is False if no connection was
+    available.
+    """
 
     def __init__(self, node: str, sentence: str, *, sent: bool, asked: bool = True) -> None:
         super().__init__(f"{node}: {sentence}")
@@ -103,7 +131,7 @@ class Silent(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HttpAnswer:
-    """One complete HTTP answer of at most `ANSWER_BYTES_MAX`."""
+    """A complete HTTP response of at most `ANSWER_BYTES_MAX` bytes."""
 
     node: str
     status: int
@@ -111,52 +139,56 @@ class HttpAnswer:
     body: bytes
     retry_after_s: float | None = None
     transactions_max: int | None = None
-    """What one request may hold, if the node says so."""
+    """The maximum number of transactions per request, if the node reports one."""
     key: bytes = b""
-    """SHA-256 of the TLS key of the node that answered: whose word this is, also behind a balancer."""
+    """SHA-256 of the responding node's TLS key. It identifies the node even behind a load
+    balancer.
+    """
 
 
 @dataclass(slots=True)
 class Pace:
-    """How long a node takes for one kind of work."""
+    """A node's latency for one request type."""
 
     seconds: float | None = None
-    """None: not known."""
+    """The latency estimate, or None if it has not been measured."""
     asked_s: float = 0.0
-    """When it was last asked, by the monotonic clock."""
+    """The monotonic time of the last request."""
 
 
 @dataclass(slots=True)
 class Endpoint:
-    """One node's API, its health and its pace."""
+    """One node's API endpoint, with its connections, health and latency."""
 
     entry: EndpointEntry
     failures: int = 0
-    """In a row."""
+    """The number of consecutive failures."""
     rests_until_s: float = 0.0
     last_failure: str = ""
     transactions_max: int | None = None
-    """Transactions that one request may hold; None: no limit is known."""
+    """The maximum number of transactions per request, or None if no limit is known."""
     calls: int = 0
-    """Under way, or waiting for a connection."""
+    """Requests that are in flight or waiting for a connection."""
     paces: dict[str, Pace] = field(default_factory=dict, repr=False)
     gate: asyncio.Semaphore | None = field(default=None, repr=False)
     context: "ssl.SSLContext | None" = field(default=None, repr=False)
     session: "aiohttp.ClientSession | None" = field(default=None, repr=False)
     keys: set[bytes] = field(default_factory=set, repr=False)
-    """Of those that have answered; several behind a balancer."""
+    """TLS key hashes of the nodes that have responded. A load balancer can have several."""
 
     @property
     def name(self) -> str:
         return self.entry.name
 
     def pace(self, work: str) -> Pace:
-        """The node's pace for one kind of work."""
+        """Return the node's latency record for a request type."""
         return self.paces.setdefault(work, Pace())
 
 
 class Endpoints:
-    """The nodes of one network, with their health. For use in one event loop."""
+    """A pool of a network's API endpoints that tracks their health. Use it in a single event
+    loop.
+    """
 
     def __init__(
         self,
@@ -167,8 +199,12 @@ class Endpoints:
         watched: Sequence[EndpointEntry] = (),
         behind: Sequence[EndpointEntry] = (),
     ) -> None:
-        """`watched`: observers, which are asked for their status only. `behind`: the nodes, if `entries` are balancers in front of them.
-        A balancer counts as several endpoints, whose connections may lead to different nodes."""
+        """`watched` lists observers, which are queried only for their status. If `entries` are load
+        balancers, `behind` lists the nodes behind them.
+
+        A load balancer counts as several endpoints, because its connections may reach different
+        nodes.
+        """
         self.patience = patience
         self.credentials = credentials
         self._clock_s = clock_s
@@ -178,27 +214,31 @@ class Endpoints:
         self._behind = tuple(Endpoint(entry) for entry in behind)
 
     def like(self, entries: Sequence[EndpointEntry]) -> "Endpoints":
-        """Other servers, asked by the same person with the same patience."""
+        """Return a pool for other servers that uses the same credentials and timeouts."""
         return Endpoints(entries, self.credentials, self.patience, self._clock_s)
 
     @property
     def all(self) -> tuple[Endpoint, ...]:
-        """In the order of the network file."""
+        """All endpoints, in the order of the network file."""
         return tuple(self._all)
 
     @property
     def nodes(self) -> tuple[Endpoint, ...]:
-        """Each node at its own address, to be asked about itself. The others stand in `all`."""
+        """Each node's direct endpoint, for queries about the node itself. Other requests use
+        `all`.
+        """
         return self._behind or self.all
 
     @property
     def balanced(self) -> bool:
-        """Whether the nodes are reached through balancers."""
+        """Whether the nodes are reached through load balancers."""
         return any(isinstance(each.entry, Balancer) for each in self._all)
 
     @contextlib.asynccontextmanager
     async def anew(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
-        """The endpoint itself; if it is a balancer, a new connection to it, which may lead to another node than the last one."""
+        """Yield the endpoint or, for a load balancer, a new connection to it that may reach a
+        different node.
+        """
         if not isinstance(endpoint.entry, Balancer):
             yield endpoint
             return
@@ -209,7 +249,9 @@ class Endpoints:
             await _hang_up(way)
 
     def ordered(self, work: str = READ) -> list[Endpoint]:
-        """All nodes, best first: healthy ones in the file's order, then slow ones, then those that failed, by when their rest ends."""
+        """Return all endpoints in order of preference: healthy ones in file order, then slow ones,
+        then failed ones by the end of their backoff.
+        """
         now_s = self._clock_s()
         well = [endpoint for endpoint in self._all if endpoint.rests_until_s <= now_s]
         resting = [endpoint for endpoint in self._all if endpoint.rests_until_s > now_s]
@@ -223,7 +265,9 @@ class Endpoints:
         return sorted(well, key=rank) + sorted(resting, key=lambda each: each.rests_until_s)
 
     def quick(self, work: str) -> list[Endpoint]:
-        """The healthy nodes that are not slow, for spreading many calls. May be empty."""
+        """Return the healthy endpoints that are not slow, for spreading load. The list may be
+        empty.
+        """
         now_s = self._clock_s()
         well = [
             each for each in self.ordered(work) if each.rests_until_s <= now_s and not each.failures
@@ -237,26 +281,31 @@ class Endpoints:
         ]
 
     def chance_s(self, endpoint: Endpoint, work: str, asked: int) -> float:
-        """How long this node may take for a payment before another is asked as well. `asked`: how many were asked before it."""
+        """Return the seconds that this node gets for a payment before the next node is also tried.
+        `asked` is the number of earlier attempts.
+        """
         usual_s, slow_s = self._quickest_s(self._all, work), self._slow_s(self._all, work)
         if (endpoint.pace(work).seconds or 0.0) > slow_s:
             return min(
                 self.patience.attempt_s, slow_s
-            )  # a slow node that is tried again delays only one payment
-        # Many at once take longer, and asking further nodes about all of them would slow them more.
+            )  # Probing a slow node delays only one payment.
+        # Concurrent payments take longer, and resending them all to other nodes would add load.
         crowd = max(1.0, endpoint.calls / CALLS_WITHOUT_CROWD)
         first_s = max(self.patience.first_s * crowd, 4 * (usual_s or 0.0))
         doubled: float = first_s * 2 ** min(asked, 16)
         return min(self.patience.attempt_s, doubled)
 
     def asked(self, endpoint: Endpoint, work: str) -> float:
-        """Record that a node is being asked. Returns the time, for `took`."""
+        """Record the start of a request and return the current time, to be passed to `took`."""
         endpoint.pace(work).asked_s = now_s = self._clock_s()
         return now_s
 
     def took(self, endpoint: Endpoint, work: str, since_s: float, *, done: bool = True) -> None:
-        """Record how long a node took, or that it was not `done` by now. A shorter time replaces the old one; a longer one counts half, since
-        any node may be slow once."""
+        """Update a node's latency estimate. `done` is False if the request has not finished.
+
+        A faster measurement replaces the estimate. A slower one is averaged with it, because any
+        node can be slow once.
+        """
         pace, seconds = endpoint.pace(work), self._clock_s() - since_s
         known = pace.seconds
         if known is None or (done and seconds < known):
@@ -265,7 +314,7 @@ class Endpoints:
             pace.seconds = (known + seconds) / 2
 
     def _slow_s(self, endpoints: Sequence[Endpoint], work: str) -> float:
-        """The time in seconds above which a node is slow."""
+        """Return the latency in seconds above which a node counts as slow."""
         quickest_s = self._quickest_s(endpoints, work)
         times, more_s = ALIKE.get(work, ALIKE_USUALLY)
         return math.inf if quickest_s is None else times * quickest_s + more_s
@@ -276,18 +325,22 @@ class Endpoints:
         return min((each for each in known if each is not None), default=None)
 
     def prefer(self, index: int) -> None:
-        """Begin with another node of the file, so that the wallets of one program use different nodes first."""
+        """Rotate the endpoint order, so that the wallets of one program start with different
+        nodes.
+        """
         shift = index % len(self._all)
         self._all = self._all[shift:] + self._all[:shift]
 
     def well(self, endpoint: Endpoint) -> None:
-        """Record a proper answer."""
+        """Mark the endpoint as healthy after a valid response."""
         endpoint.failures = 0
         endpoint.rests_until_s = 0.0
         endpoint.last_failure = ""
 
     def failed(self, endpoint: Endpoint, why: str, rest_s: float | None = None) -> None:
-        """Record that the node was silent, full or lied: it is asked last for a while."""
+        """Record that the node was unresponsive, overloaded or untrustworthy, and try it last for a
+        while.
+        """
         endpoint.failures += 1
         endpoint.last_failure = why
         doubled = self.patience.rest_s * 2 ** min(endpoint.failures - 1, 16)
@@ -295,13 +348,17 @@ class Endpoints:
         endpoint.rests_until_s = self._clock_s() + rest
 
     def silent(self, endpoint: Endpoint, silence: Silent) -> None:
-        """Record that the node gave no answer. If no connection was free, it was not asked, and its health stays as it is."""
+        """Record that the node did not respond. Its health is unchanged if the request was never
+        sent for lack of a free connection.
+        """
         if silence.asked:
             self.failed(endpoint, str(silence))
 
     @contextlib.asynccontextmanager
     async def connection(self, endpoint: Endpoint, timeout_s: float) -> AsyncIterator[None]:
-        """Hold one of the node's connections for one call. `Silent` with `asked` False if none is free in time."""
+        """Reserve one of the node's connections for a request. Raise `Silent` with `asked=False` if
+        none becomes free in time.
+        """
         if endpoint.gate is None:
             endpoint.gate = asyncio.Semaphore(CONNECTIONS_PER_NODE)
         gate = endpoint.gate
@@ -311,7 +368,10 @@ class Endpoints:
                 async with asyncio.timeout(timeout_s):
                     await gate.acquire()
             except TimeoutError:
-                sentence = f"this wallet's {CONNECTIONS_PER_NODE} connections to it are all in use"
+                sentence = (
+                    f"all {CONNECTIONS_PER_NODE} connections from this wallet to the node are in "
+                    "use"
+                )
                 raise Silent(endpoint.name, sentence, sent=False, asked=False) from None
             try:
                 yield
@@ -330,7 +390,9 @@ class Endpoints:
         content_type: str = "application/json",
         timeout_s: float | None = None,
     ) -> HttpAnswer:
-        """Wait for a connection, send one request and return the answer. `Silent` if there is no HTTP answer within its bounds."""
+        """Wait for a connection, send one request and return the response. Raise `Silent` if no
+        response arrives within the time and size limits.
+        """
         limit_s = self.patience.answer_s if timeout_s is None else timeout_s
         async with self.connection(endpoint, limit_s):
             return await self.exchange(
@@ -347,7 +409,7 @@ class Endpoints:
         content_type: str = "application/json",
         timeout_s: float,
     ) -> HttpAnswer:
-        """As `call`, within a `connection` that the caller holds."""
+        """Send one request like `call`, on a `connection` that the caller has already reserved."""
         headers = {"Content-Type": content_type} if body is not None else {}
 
         async def ask() -> tuple[str, HttpAnswer]:
@@ -364,7 +426,9 @@ class Endpoints:
                 _, answer = await ask()
             except Silent as silent:
                 if silent.sent:
-                    raise  # else its refusal stands: it has seen our bytes, so something has left this machine
+                    # If the retry was not sent, return the 401: the node did receive the first
+                    # request.
+                    raise
         return answer
 
     async def _once(
@@ -405,7 +469,7 @@ class Endpoints:
                 endpoint.keys.add(key)
                 content = await body_of(response, ANSWER_BYTES_MAX)
                 if content is None:
-                    long = f"its answer is larger than {ANSWER_BYTES_MAX} bytes"
+                    long = f"the response is larger than {ANSWER_BYTES_MAX} bytes"
                     raise Silent(endpoint.name, long, sent=True)
                 return HttpAnswer(
                     endpoint.entry.name_of(key),
@@ -422,14 +486,14 @@ class Endpoints:
             raise Silent(endpoint.name, silence_of(error), sent=body is not None) from None
 
     async def close(self) -> None:
-        """Close every connection, and set `closed` for calls that are still under way."""
+        """Close all connections, and set `closed` so that calls in progress stop."""
         self.closed = True
         for endpoint in (*self._all, *self.watched, *self._behind):
             await _hang_up(endpoint)
-        await asyncio.sleep(0)  # gives TLS connections the time to close
+        await asyncio.sleep(0)  # Let the TLS connections finish closing.
 
     def forget_connections(self) -> None:
-        """Let go of every connection without a word to the other side, since another process goes on with it."""
+        """Drop all connections without closing them, because the parent process still uses them."""
         for endpoint in (*self._all, *self.watched, *self._behind):
             if endpoint.session is not None:
                 _FORGOTTEN.append(endpoint.session.connector)
@@ -456,6 +520,6 @@ def _ways(entry: EndpointEntry) -> int:
 async def _hang_up(endpoint: Endpoint) -> None:
     session, endpoint.session, endpoint.gate = endpoint.session, None, None
     if session is not None:
-        # Python before 3.11.3 raises this for a TLS connection that is closed already.
+        # Python before 3.11.3 raises this if the TLS connection is already closed.
         with contextlib.suppress(AttributeError):
             await session.close()

@@ -1,6 +1,8 @@
-"""The HTTP side of a call to one node: its session, the whole answer, whose it is, what its headers say, and why there is none.
+"""Low-level HTTP helpers for node requests: sessions, size-limited bodies, header parsing and error
+descriptions.
 
-Behind a balancer only the key that the connection was opened with says whose an answer is. Not here: which node is asked (`transport.endpoints`).
+Behind a load balancer, only the connection's TLS key identifies the node that responded.
+`Endpoints` selects the node.
 """
 
 import errno
@@ -17,12 +19,16 @@ if TYPE_CHECKING:
 
 
 class Answered(aiohttp.ClientResponse):
-    """A response that keeps the hash of the TLS key of whoever sent it."""
+    """An aiohttp response that records the hash of the server's TLS key."""
 
     key_hash = b""
 
     async def start(self, connection: "Connection") -> Self:
-        """Reads the head. The connection is asked first: it goes back to its pool with the last byte of the body."""
+        """Record the server's key hash, then read the response headers.
+
+        The key must be read first, because the connection returns to the pool after the last byte
+        of the body.
+        """
         transport = connection.transport
         pinned = None if transport is None else transport.get_extra_info("ssl_object")
         if isinstance(pinned, Pinned):
@@ -32,7 +38,9 @@ class Answered(aiohttp.ClientResponse):
 
 
 def open_session() -> aiohttp.ClientSession:
-    """A session for one pinned key: no cookies, and no proxies or passwords from the environment."""
+    """Open an HTTP session that ignores cookies, and proxies or credentials from the
+    environment.
+    """
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, enable_cleanup_closed=True),
         headers={"Accept": "application/json, application/problem+json"},
@@ -43,7 +51,7 @@ def open_session() -> aiohttp.ClientSession:
 
 
 async def body_of(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | None:
-    """The whole body; None if it is longer than `bytes_max`."""
+    """Read the whole response body. Return None if it exceeds `bytes_max`."""
     parts: list[bytes] = []
     size = 0
     async for part in response.content.iter_chunked(64 * 1024):
@@ -55,31 +63,33 @@ async def body_of(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | N
 
 
 def key_of(response: aiohttp.ClientResponse) -> bytes:
-    """The hash of the key; empty if it is not known."""
+    """Return the hash of the server's TLS key, or empty bytes if it is unknown."""
     return response.key_hash if isinstance(response, Answered) else b""
 
 
 def silence_of(error: BaseException) -> str:
-    """In a few words, why a call got no answer."""
+    """Return a short description of why a request got no response."""
     cause: Any = getattr(error, "os_error", None) or error
-    if isinstance(cause, ssl.SSLError):  # its own text is a tuple if it was raised without a number
+    if isinstance(cause, ssl.SSLError):  # Without an errno, str() of this error is a tuple.
         return str(cause.args[-1]) if cause.args else type(cause).__name__
     if isinstance(cause, OSError) and cause.errno is not None and cause.errno in errno.errorcode:
         return os.strerror(cause.errno).lower()
     if isinstance(cause, TimeoutError):
-        return "no answer in time"
+        return "request timed out"
     return str(cause) or type(error).__name__
 
 
 def count_in(header: str | None) -> int | None:
-    """The positive number in a header; None if it is absent or malformed."""
+    """Parse a header as a positive integer. Return None if it is absent or malformed."""
     if header is None or not header.isascii() or not header.isdigit() or len(header) > 9:
         return None
     return int(header) or None
 
 
 def seconds_in(header: str | None) -> float | None:
-    """Retry-After in seconds, at most a minute; None if it is absent, a date or malformed."""
+    """Parse Retry-After as seconds, capped at 60. Return None if it is absent, a date or
+    malformed.
+    """
     if header is None or not header.isascii() or not header.isdigit() or len(header) > 6:
         return None
     return min(60.0, float(header))

@@ -1,7 +1,7 @@
-"""Reads `network.json` (the nodes' addresses and keys) and `genesis.json` (what everything is verified against).
+"""Loads `network.json` (node addresses and TLS keys) and `genesis.json` (the root of trust).
 
-Only the genesis document is trusted. An endpoint whose pinned key is no member's (an observer, a proxy) is used all the same, since every
-answer needs proof.
+Only the genesis document is trusted. An endpoint whose pinned key is not a validator's, such as an
+observer or a proxy, is still usable, because its responses are verified.
 """
 
 import os
@@ -18,41 +18,53 @@ from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX = 1024 * 1024
-"""network.json: 64 nodes and 4,096 participants need about 600 kB."""
+"""Maximum size of network.json. 64 nodes and 4,096 participants need about 600 kB."""
 
 
 BALANCERS_MAX = 8
-"""Addresses in front of one kind of server: two balancers in each of four places."""
+"""Maximum load balancers per server type, enough for two at each of four sites."""
 
 _Url = Annotated[str, Meta(pattern="^https://", max_length=512)]
 
 
 class EndpointEntry(Struct, frozen=True):
-    """One node's API. Unknown fields are ignored: operators may write their own notes."""
+    """One server's API address and pinned TLS key. Unknown fields are ignored, so operators can add
+    notes.
+    """
 
     name: Annotated[str, Meta(min_length=1, max_length=64)]
     url: _Url
     tls_key_hash: Annotated[str, Meta(pattern="^(0x)?[0-9a-fA-F]{64}$")]
-    """SHA-256 of the TLS key's SubjectPublicKeyInfo, hex."""
+    """SHA-256 of the TLS key's SubjectPublicKeyInfo, in hex."""
     node: int | None = None
     certificate: str = ""
 
     @property
     def pin(self) -> bytes:
+        """The pinned TLS key hash, as bytes."""
         return bytes.fromhex(self.tls_key_hash.removeprefix("0x"))
 
     @property
     def pins(self) -> frozenset[bytes]:
-        """The keys that may answer at this address."""
+        """The hashes of the TLS keys that are accepted at this address."""
         return frozenset((self.pin,))
 
     def name_of(self, key: bytes) -> str:
-        """Who answered with this key, for people."""
+        """Return the display name of the server that responded.
+
+        Args:
+            key: The hash of the TLS key that the server presented.
+
+        Returns:
+            The server's name in the network file.
+        """
         return self.name
 
 
 class Balancer(EndpointEntry, frozen=True, kw_only=True):
-    """One address in front of several servers, each with its own key. Whoever answers there must have one of these keys."""
+    """A load balancer in front of several servers. A response must come from one of their TLS
+    keys.
+    """
 
     behind: tuple[EndpointEntry, ...]
 
@@ -65,7 +77,9 @@ class Balancer(EndpointEntry, frozen=True, kw_only=True):
 
 
 class _Balancers(Struct, frozen=True):
-    """`balancers` in the file: addresses that lead to all of `endpoints`, and others that lead to all of `books`."""
+    """The `balancers` section of network.json: load balancer URLs for `endpoints` and for
+    `books`.
+    """
 
     endpoints: Annotated[tuple[_Url, ...], Meta(max_length=BALANCERS_MAX)] = ()
     books: Annotated[tuple[_Url, ...], Meta(max_length=BALANCERS_MAX)] = ()
@@ -74,7 +88,7 @@ class _Balancers(Struct, frozen=True):
 class _Document(Struct, frozen=True):
     name: Annotated[str, Meta(min_length=1, max_length=64)]
     genesis: Annotated[str, Meta(min_length=1, max_length=1024)]
-    """Path of the genesis file, relative to this file."""
+    """The path of the genesis file, relative to this file."""
     endpoints: Annotated[
         tuple[EndpointEntry, ...], Meta(min_length=1, max_length=bounds.MEMBERS_MAX * 4)
     ]
@@ -84,23 +98,33 @@ class _Document(Struct, frozen=True):
 
 
 class NetworkFile(Struct, frozen=True):
-    """A network as a wallet knows it."""
+    """A network's genesis document and server addresses, loaded from `network.json`."""
 
     name: str
     genesis: Genesis
     endpoints: tuple[EndpointEntry, ...]
     observers: tuple[EndpointEntry, ...] = ()
-    """Nodes that only read: asked for their status, never for a payment."""
+    """Read-only nodes. The wallet queries their status but never sends them payments."""
     books: tuple[EndpointEntry, ...] = ()
-    """Where history, statements and streams are served."""
+    """The instances of the books service, which serve history, statements and streams."""
     balancers: tuple[Balancer, ...] = ()
-    """Where wallets reach the nodes; empty: at `endpoints`."""
+    """Load balancers for the nodes. If empty, the wallet connects directly to `endpoints`."""
     books_balancers: tuple[Balancer, ...] = ()
-    """Where wallets reach the books; empty: at `books`."""
+    """Load balancers for the books service. If empty, the wallet connects directly to `books`."""
 
     @classmethod
     def load(cls, path: Path | str) -> "NetworkFile":
-        """Read network.json (or the folder that holds it) and the genesis file that it names. `BadFile` with a sentence."""
+        """Load `network.json` and the genesis file that it refers to.
+
+        Args:
+            path: The path of `network.json` or of its directory.
+
+        Returns:
+            The network's genesis document and addresses.
+
+        Raises:
+            BadFile: A file cannot be read or is invalid.
+        """
         path = Path(path)
         if os.path.isdir(path):  # noqa: PTH112  # Path.is_dir raises where a folder above may not be entered
             path = path / "network.json"
@@ -108,7 +132,7 @@ class NetworkFile(Struct, frozen=True):
         try:
             document = msgspec.json.decode(content, type=_Document)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise BadFile(f"{path} is not a network file: {error}") from None
+            raise BadFile(f"{path} is not a valid network file: {error}") from None
         names = [entry.name for entry in (*document.endpoints, *document.observers)]
         if len(set(names)) != len(names):
             raise BadFile(f"{path}: two endpoints have the same name")
@@ -130,7 +154,9 @@ class NetworkFile(Struct, frozen=True):
 
 
 def _books(written: Any) -> tuple[EndpointEntry, ...]:
-    """The books that the file names; none if an operator's own note stands there, as it might before there were books."""
+    """Parse the `books` field. Any other content is ignored, because older files may use this key
+    for an operator's note.
+    """
     try:
         return msgspec.convert(written, tuple[EndpointEntry, ...])
     except msgspec.ValidationError:
@@ -138,7 +164,9 @@ def _books(written: Any) -> tuple[EndpointEntry, ...]:
 
 
 def _balancers(written: Any) -> _Balancers:
-    """The balancers that the file names; none if an operator's own note stands there. `ValidationError` if it is meant for us and wrong."""
+    """Parse the `balancers` field, ignoring it if it is an operator's note. Raise `ValidationError`
+    if it has the expected keys but invalid values.
+    """
     if not isinstance(written, dict) or not written.keys() & {"endpoints", "books"}:
         return _Balancers()
     return msgspec.convert(written, _Balancers)
@@ -158,19 +186,29 @@ def _in_front(urls: tuple[str, ...], behind: tuple[EndpointEntry, ...]) -> tuple
 
 
 def load_genesis(path: Path | str) -> Genesis:
-    """Read genesis.json. `BadFile` with a sentence that says what is wrong."""
+    """Load and validate a genesis file.
+
+    Args:
+        path: The path of `genesis.json`.
+
+    Returns:
+        The genesis document, which receipts are verified against.
+
+    Raises:
+        BadFile: The file cannot be read or is invalid.
+    """
     path = Path(path)
     try:
         genesis = genesis_from_json(utf8_of(read_bounded(path, bounds.GENESIS_FILE_BYTES_MAX)))
     except Refused as refused:
         raise BadFile(f"{path} is not a genesis file: {refused.detail}") from None
     if wrong := validate_genesis(genesis):
-        raise BadFile(f"{path} is not a sound genesis file: {'; '.join(wrong[:5])}")
+        raise BadFile(f"{path} is not a valid genesis file: {'; '.join(wrong[:5])}")
     return genesis
 
 
 def read_bounded(path: Path, bytes_max: int) -> bytes:
-    """A file's bytes, at most `bytes_max`. `BadFile` otherwise."""
+    """Read a file. Raise `BadFile` if it is unreadable or larger than `bytes_max`."""
     try:
         with path.open("rb") as file:
             content = file.read(bytes_max + 1)

@@ -1,10 +1,11 @@
-"""The id under which a wallet's requests stand in the logs of nodes and books, so that one search there finds what became of a payment.
+"""Request ids, which correlate a wallet's requests with the logs of the nodes and the books
+service.
 
     with request_id("order-4711"):
         outcome = await wallet.pay(creditor, "4.00", "USD")
 
-Without it the wallet makes one for each call that sends something. Outcomes and errors name it (`request_id`). It is in nothing that is
-signed, and nodes decide nothing by it.
+By default the wallet generates one for each call that submits a transaction. Outcomes and errors
+expose it as `request_id`. It is not signed and does not affect how nodes process a request.
 """
 
 import re
@@ -26,12 +27,22 @@ _CURRENT: Final[ContextVar[str]] = ContextVar("wallet_request_id", default="")
 
 @contextmanager
 def request_id(named: str = "") -> Iterator[str]:
-    """Give all that wallets send within this block one id, and return it: yours, else that of a block around this one, else a new one.
+    """Set the request id for all wallet requests inside a `with` block.
 
-    `ValueError` if it is not 1 to 64 letters, digits, dots, dashes or underscores: nodes would put another in its place.
+    Args:
+        named: The id to use. Defaults to the id of an enclosing block, or else a random one.
+
+    Returns:
+        A context manager that yields the id.
+
+    Raises:
+        ValueError: The id is not 1 to 64 letters, digits, dots, hyphens or underscores. Nodes would
+            replace such an id.
     """
     if named and not _USABLE.fullmatch(named):
-        raise ValueError(f"a request's id has 1 to 64 of A-Z a-z 0-9 . _ -, not {named!r}")
+        raise ValueError(
+            f"a request id must be 1 to 64 characters from A-Z a-z 0-9 . _ -, not {named!r}"
+        )
     used = named or _CURRENT.get() or secrets.token_hex(8)
     token = _CURRENT.set(used)
     try:
@@ -44,11 +55,11 @@ def request_id(named: str = "") -> Iterator[str]:
 
 
 def marked(outcome: OutcomeT) -> OutcomeT:
-    """The same outcome, with the id of the present request."""
+    """Return a copy of the outcome with the current request id."""
     return replace(outcome, request_id=_CURRENT.get())
 
 
 def headers() -> dict[str, str]:
-    """The header of the present request; none outside of one."""
+    """Return the request id header, or an empty dict if no request id is set."""
     present = _CURRENT.get()
     return {HEADER: present} if present else {}

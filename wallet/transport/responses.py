@@ -1,7 +1,8 @@
-"""Parses a node's HTTP answers. Only their shape is checked here; whether they are true is checked in `verification.response_checks`.
+"""Parses a node's HTTP responses. This module checks only their structure; `Checker` verifies their
+content.
 
-Unknown fields are ignored, so that a newer node may say more. What does not fit raises `Untrusted`: a node that answers
-nonsense is treated like one that lies.
+Unknown fields are ignored for compatibility with newer nodes. A malformed response raises
+`Untrusted`, the same as a false one.
 """
 
 import re
@@ -20,13 +21,18 @@ HexText = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")]
 State = Literal["refused", "pending", "received", "accepted", "waiting", "final"]
 
 OPENINGS_MAX: Final = 8_192
-"""Brackets and braces in one JSON answer; the fullest honest one opens a few hundred, and a few thousand after many changes of
-members. It bounds the nesting: msgspec follows
-that as deep as Python's recursion limit, which an app's libraries may have raised until the C stack overruns."""
+"""Maximum number of opening brackets and braces in a JSON response.
+
+The largest valid response has a few hundred, or a few thousand after many validator set changes.
+This limits nesting depth: msgspec recurses up to Python's recursion limit, which an application's
+libraries may have raised far enough to overflow the C stack.
+"""
 
 RANK: Final = {"refused": 0, "pending": 0, "received": 1, "accepted": 2, "waiting": 3, "final": 3}
-"""How far a transaction got. Pending: it was not on the node's disk yet when the time was up. Waiting: it was ordered, and its receipt says
-for what it waits."""
+"""Orders the transaction states by progress. "pending" means that the node had not stored the
+transaction when the timeout expired. "waiting" means that it was ordered and has an interim
+receipt.
+"""
 
 
 class Holder(Struct, frozen=True):
@@ -35,7 +41,7 @@ class Holder(Struct, frozen=True):
 
 
 class SubmitResult(Struct, frozen=True):
-    """A node's answer about one submitted transaction."""
+    """A node's result for one submitted transaction."""
 
     state: State
     reason: Text | None = None
@@ -52,18 +58,18 @@ class SubmitAnswer(Struct, frozen=True):
 
 
 class Problem(Struct, frozen=True):
-    """RFC 9457."""
+    """An RFC 9457 problem details response."""
 
     code: Text
     detail: Text = ""
     title: Text = ""
     retryable: bool = False
     transactions_max: Annotated[int, Meta(ge=1)] | None = None
-    """What one request may hold, if this one held more."""
+    """The maximum number of transactions per request, if this request exceeded it."""
 
 
 class Ordered(Struct, frozen=True):
-    """Why a node has no proof of absence: the transaction was ordered, with this body id."""
+    """A node's response when it has no non-inclusion proof because the transaction was ordered."""
 
     body_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
 
@@ -84,7 +90,7 @@ class Headroom(Struct, frozen=True):
 
 
 class AccountAnswer(Struct, frozen=True):
-    """Only `proof` is evidence; `headroom` is the node's word."""
+    """A node's response to an account query. Only `proof` is verifiable; `headroom` is not."""
 
     proof: AccountProof
     headroom: tuple[Headroom, ...] = ()
@@ -93,12 +99,14 @@ class AccountAnswer(Struct, frozen=True):
 class TransactionAnswer(Struct, frozen=True):
     state: State
     body_id: HexText | None = None
-    """None while it waits, like `digest`: the node names only what the ledger holds."""
+    """None until the transaction is ordered, as is `digest`. The node reports only ledger data."""
     digest: HexText | None = None
 
 
 class MemberSaid(Struct, frozen=True):
-    """A member of the newest epoch, as a node knows it. `up`: whether that node is connected to it; None: it is the node itself."""
+    """A validator of the latest epoch, as reported by a node. `up` tells whether that node is
+    connected to it, and is None for the node itself.
+    """
 
     id: int
     name: Text
@@ -106,7 +114,7 @@ class MemberSaid(Struct, frozen=True):
 
 
 class StatusAnswer(Struct, frozen=True):
-    """What a node says about itself."""
+    """The status that a node reports about itself."""
 
     network: Text
     genesis_hash: HexText
@@ -126,16 +134,18 @@ class StatusAnswer(Struct, frozen=True):
     halted: Text | None
     ready: bool
     release: Text = ""
-    """Releases before 0.2.0 say neither this nor the next two."""
+    """The software version. Releases before 0.2.0 omit this field and the next two."""
     level: int = 1
-    """The ledger's."""
+    """The ledger's current protocol level."""
     level_newest: int = 1
-    """The highest that the node's release knows."""
+    """The highest protocol level that the node's release supports."""
     members: tuple[MemberSaid, ...] = ()
 
 
 class BulkResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One transaction of a binary bulk answer. Closed, so that its type bounds its nesting."""
+    """The result for one transaction in a binary bulk response. Unknown fields are forbidden, so
+    the type limits the nesting depth.
+    """
 
     state: Annotated[int, Meta(ge=0, le=4)]
     body_id: bytes
@@ -150,39 +160,48 @@ class BulkAnswer(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 def read_json(answer: HttpAnswer, type_: type[T]) -> T:
-    """The body of a 200 answer. `Untrusted` if it does not fit; a problem document is raised as its `WalletError`."""
+    """Decode the JSON body of an HTTP 200 response.
+
+    Raises:
+        Untrusted: The body is malformed.
+        WalletError: The status is not 200. The subclass matches the problem code.
+    """
     if answer.status != 200:
         raise problem_of(answer)
     if _opens_too_much(answer):
-        raise Untrusted(f"{answer.node} answered with more than {OPENINGS_MAX} brackets")
+        raise Untrusted(f"{answer.node} returned JSON with more than {OPENINGS_MAX} brackets")
     try:
         return msgspec.json.decode(answer.body, type=type_)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise Untrusted(f"{answer.node} answered what does not fit: {error}") from None
+        raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
 
 
 def read_bulk(answer: HttpAnswer) -> BulkAnswer:
-    """The body of a binary bulk answer."""
+    """Decode the MessagePack body of a bulk submission response."""
     if answer.status != 200:
         raise problem_of(answer)
     try:
         return msgspec.msgpack.decode(answer.body, type=BulkAnswer)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Untrusted(f"{answer.node} answered what does not fit: {error}") from None
+        raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
 
 
 def problem_of(answer: HttpAnswer) -> WalletError:
-    """The error for an answer that is not 200."""
+    """Convert a non-200 HTTP response to the matching `WalletError`."""
     try:
         problem = msgspec.json.decode(b"" if _opens_too_much(answer) else answer.body, type=Problem)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return Untrusted(f"{answer.node} answered HTTP {answer.status} without a problem document")
+        return Untrusted(
+            f"{answer.node} returned HTTP {answer.status} without a problem details body"
+        )
     detail = problem.detail or problem.title
     return from_problem(problem.code, detail, problem.transactions_max or _quota_in(detail))
 
 
 def _quota_in(detail: str) -> int | None:
-    """The limit in the sentence of a node that has no field for it."""
+    """Parse the transaction quota from an error message, for nodes that do not return it as a
+    field.
+    """
     found = re.search(r"quota is ([1-9][0-9]{0,8}) transactions per second", detail)
     return None if found is None else int(found[1])
 

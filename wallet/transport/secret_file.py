@@ -1,4 +1,4 @@
-"""Files that hold one secret: a password or a token."""
+"""Reads files that contain a single secret, such as a password or a token."""
 
 from pathlib import Path
 from typing import Final
@@ -7,9 +7,11 @@ from tallystick.wallet.tabular.text_encoding import secret_in
 from tallystick.wallet.transport.network_file import read_bounded
 
 SECRET_BYTES_MAX: Final = 16 * 1024
-"""A token has a few hundred bytes."""
+"""Maximum size of a secret file. A token has a few hundred bytes."""
 
 
 def read_secret_text(path: Path | str, bytes_max: int = SECRET_BYTES_MAX) -> str:
-    """The first line of the file, however the system wrote it. `BadFile` if it cannot be read."""
+    """Return the first line of a secret file, regardless of its encoding and line ending. Raise
+    `BadFile` if it cannot be read.
+    """
     return secret_in(read_bounded(Path(path), bytes_max))

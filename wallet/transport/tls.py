@@ -1,7 +1,9 @@
-"""Connects by TLS 1.3 to a node whose key we know. A node is identified by its key, not by a name, an address or a certificate.
+"""TLS 1.3 client connections with key pinning. A node is identified by its public key, not by its
+name, address or certificate.
 
-The pin (SHA-256 of the SubjectPublicKeyInfo) is compared inside the handshake, before a single byte of ours is sent: a token
-never reaches a stranger. Certificate chains and dates are not looked at; the handshake itself proves that the key is held.
+The pin (SHA-256 of the SubjectPublicKeyInfo) is checked during the handshake, before any
+application data is sent, so a token never reaches the wrong server. Certificate chains and dates
+are ignored; the handshake proves possession of the key.
 """
 
 import hashlib
@@ -16,7 +18,9 @@ from tallystick.wallet.transport.app_token import AppToken
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Who we are to a node's API: a bearer token, a client certificate, or both. The repr shows neither."""
+    """The client's credentials for a node's API: a bearer token, a client certificate, or both. The
+    repr reveals no secrets.
+    """
 
     token: str | AppToken | None = None
     certificate: Path | None = None
@@ -28,17 +32,21 @@ class Credentials:
 
     @property
     def presented(self) -> tuple[Path, Path | None] | None:
-        """The client certificate and its key: the named one, or the one that the app's tokens may be bound to."""
+        """The client certificate and key to present: the configured pair, or else the pair that the
+        `AppToken` uses.
+        """
         if self.certificate is not None:
             return self.certificate, self.private_key
         return self.token.certificate if isinstance(self.token, AppToken) else None
 
     async def bearer(self) -> str:
-        """The token that works now; empty if there is none. `OperationalError` if an issuer should give one and does not."""
+        """Return a valid bearer token, or an empty string if none is configured. Raise
+        `OperationalError` if the identity provider fails to issue one.
+        """
         return await self.token.current() if isinstance(self.token, AppToken) else self.token or ""
 
     def refused(self, token: str) -> bool:
-        """Note that a node refused this token. Returns whether there will be another one."""
+        """Record that a node rejected this token, and return whether a new one can be fetched."""
         if isinstance(self.token, AppToken):
             self.token.refused(token)
             return True
@@ -46,19 +54,21 @@ class Credentials:
 
 
 def authorization(token: str) -> dict[str, str]:
-    """The header that carries a token."""
+    """Return the Authorization header for a bearer token, or an empty dict if there is no token."""
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
 class Pinned(ssl.SSLObject):
-    """One connection of a `pinned_context`."""
+    """A TLS connection created by `pinned_context`."""
 
     key_hash = b""
-    """Of the key that answered; known once the handshake is complete."""
+    """The hash of the server's key, available once the handshake is complete."""
 
 
 def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials) -> ssl.SSLContext:
-    """A client context that completes a handshake only with the key of this hash (32 bytes), or of one of several."""
+    """Return a TLS client context that accepts only servers whose key has one of the given 32-byte
+    hashes.
+    """
     accepted = {key_hash} if isinstance(key_hash, bytes) else frozenset(key_hash)
 
     class PinnedToThese(Pinned):
@@ -68,7 +78,7 @@ def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials
             self.key_hash = b"" if presented is None else spki_hash(presented)
             if self.key_hash not in accepted:
                 raise ssl.SSLCertVerificationError(
-                    "the node presented another key than the one that network.json names"
+                    "the server's TLS key does not match the one pinned in network.json"
                 )
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -85,7 +95,9 @@ def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials
 
 
 def spki_hash(certificate_der: bytes) -> bytes:
-    """SHA-256 of a certificate's SubjectPublicKeyInfo; `SSLCertVerificationError` if the certificate cannot be read."""
+    """Return the SHA-256 hash of a certificate's SubjectPublicKeyInfo. Raise
+    `SSLCertVerificationError` if the certificate is malformed.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
@@ -95,4 +107,4 @@ def spki_hash(certificate_der: bytes) -> bytes:
             key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         ).digest()
     except Exception:  # noqa: BLE001  # cryptography has many types for an unreadable certificate
-        raise ssl.SSLCertVerificationError("the node's certificate cannot be read") from None
+        raise ssl.SSLCertVerificationError("the node's TLS certificate is malformed") from None

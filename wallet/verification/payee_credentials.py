@@ -1,7 +1,8 @@
-"""Checks a badge against the root keys that its bank has today, as f+1 members tell them.
+"""Verifies a payee credential (`Badge`) against its bank's current root keys, as reported by f+1
+validators.
 
-Decided here: whose word counts, how long it is remembered, and what holds where nodes are too old to be asked. Not here: what a badge
-says (`core.payee_credential`).
+The keys are cached briefly. If the nodes are too old to report keys, the genesis keys are used.
+`core.payee_credential` defines the credential itself.
 """
 
 import asyncio
@@ -29,10 +30,12 @@ from tallystick.wallet.verification.quorum import Voices
 from tallystick.wallet.verification.response_checks import Checker
 
 REMEMBERED_MS: Final = 60_000
-"""So long after a bank has replaced its keys, a wallet may still believe the old ones."""
+"""Cache lifetime for a bank's keys. A wallet may accept the old keys for this long after the bank
+replaces them.
+"""
 
 Remembered = dict[int, tuple[int, RootKeys]]
-"""By bank: when the nodes were asked, and what they said."""
+"""Maps a bank's id to the time of the query and the keys that it returned."""
 
 
 class _Answer(Struct, frozen=True):
@@ -41,7 +44,7 @@ class _Answer(Struct, frozen=True):
 
 
 class Badges:
-    """Checks badges for one wallet."""
+    """Verifies payee credentials for one wallet, and caches the banks' keys."""
 
     def __init__(
         self, endpoints: Endpoints, checker: Checker, digester: Digester, now_ms: Callable[[], int]
@@ -51,15 +54,19 @@ class Badges:
         self._digester = digester
         self._now_ms = now_ms
         self.remembered: Remembered = {}
-        """Wallets of one network may share it."""
+        """The key cache. Wallets of the same network may share it."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locks: dict[int, asyncio.Lock] = {}
 
     async def check(self, badge: Badge, timeout_s: float | None = None) -> None:
-        """Raise `NotSent` unless today's keys of its bank have signed the badge, `Unreachable` if too few members tell them in time.
+        """Verify that the bank's current keys signed a payee credential.
 
         Concurrent calls take turns and reuse the first response. If each queried all nodes, the TLS
         handshakes alone could exceed the timeouts.
+
+        Raises:
+            NotSent: The current keys did not sign it.
+            Unreachable: Too few validators reported the keys in time.
         """
         bank = bank_of(self._checker.genesis, badge.bank)
         if self._is_known(badge):
@@ -82,7 +89,7 @@ class Badges:
         check_signed(badge, bank.name, keys, self._digester)
 
     def _is_known(self, badge: Badge) -> bool:
-        """Return whether recently fetched keys of its bank have signed the badge."""
+        """Return whether the payee credential is signed by its bank's cached, unexpired keys."""
         if badge.bank not in self.remembered:
             return False
         asked_ms, keys = self.remembered[badge.bank]
@@ -109,13 +116,13 @@ class Badges:
 
 def _unreachable(bank: ParticipantEntry, why: str) -> Unreachable:
     return Unreachable(
-        f"Nothing was sent: too few members say which keys {bank.name} has today ({why})",
-        hint="Make the same call again once they answer.",
+        f"Nothing was sent: too few validators confirmed the current keys of {bank.name} ({why})",
+        hint="Repeat the call when the validators are reachable.",
     )
 
 
 class _Question:
-    """Asks all nodes for one bank's keys, and notes who said what by TLS key."""
+    """Queries all nodes for one bank's keys, and records each response by the node's TLS key."""
 
     def __init__(self, endpoints: Endpoints, checker: Checker, bank: ParticipantEntry) -> None:
         self._endpoints = endpoints
@@ -124,10 +131,12 @@ class _Question:
         self._said: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
         self._too_old: set[bytes] = set()
         self._denials: dict[bytes, Denied] = {}
-        self.silence = "they differ"
+        self.silence = "their responses differ"
 
     async def ask(self) -> RootKeys | None:
-        """Return the keys that f+1 members name; None if there are none yet. `Denied` if f+1 do not take this token."""
+        """Return the keys that f+1 validators report, or None if they do not agree yet. Raise
+        `Denied` if f+1 reject the token.
+        """
         asking = [asyncio.create_task(self._one(each)) for each in self._endpoints.ordered()]
         try:
             for answered in asyncio.as_completed(asking):
@@ -140,7 +149,8 @@ class _Question:
                 task.cancel()
         if self._voices.suffice(self._denials.keys()):
             raise next(iter(self._denials.values()))
-        # Nodes of an older release cannot tell. Then genesis counts, unless a single node knows other keys.
+        # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
+        # different ones.
         first = RootKeys.of(self._bank)
         agreeing = self._too_old | self._said.get(first, set())
         return first if self._said.keys() <= {first} and self._voices.suffice(agreeing) else None

@@ -1,4 +1,4 @@
-"""Reads files of evidence for apps. As `network.proofs.json_format`, but raises the SDK's own error."""
+"""Reads and verifies proof files. Wraps `network.proofs.document` to raise the SDK's own errors."""
 
 from dataclasses import replace
 from decimal import Decimal
@@ -19,7 +19,17 @@ from tallystick.wallet.errors import BadProof
 
 
 def receipt_from_bytes(data: bytes) -> Receipt:
-    """The receipt in a file's content, not verified yet (`verify_receipt`). `BadProof` if it is not a receipt or was changed."""
+    """Parse a receipt file without verifying it. Use `verify_receipt` for that.
+
+    Args:
+        data: The file's content.
+
+    Returns:
+        The unverified receipt.
+
+    Raises:
+        BadProof: The data is not a receipt, or was modified.
+    """
     try:
         return json_format.receipt_from_bytes(data)
     except Refused as refused:
@@ -27,7 +37,17 @@ def receipt_from_bytes(data: bytes) -> Receipt:
 
 
 def absence_from_bytes(data: bytes) -> Absence:
-    """The absence in a file's content, not verified yet (`verify_absence`). `BadProof` if it is not an absence or was changed."""
+    """Parse a non-inclusion proof file without verifying it. Use `verify_absence` for that.
+
+    Args:
+        data: The file's content.
+
+    Returns:
+        The unverified proof.
+
+    Raises:
+        BadProof: The data is not a non-inclusion proof, or was modified.
+    """
     try:
         return json_format.absence_from_bytes(data)
     except Refused as refused:
@@ -75,7 +95,9 @@ def verify_receipt(
 def matched_to_request(
     verdict: Verdict, receipt: Receipt, request: PaymentRequest | str
 ) -> Verdict:
-    """Extend a receipt's verdict by the check that its payment pays the request."""
+    """Add a check to a receipt's verification result: the payment must satisfy the payment
+    request.
+    """
     asked = PaymentRequest.read(request) if isinstance(request, str) else request
     if not verdict.ok:
         return verdict
@@ -85,14 +107,14 @@ def matched_to_request(
         if payment is None or not verdict:
             raise Refused(RejectReason.BAD_PROOF, "the receipt does not prove a settled payment")
         names_it = named_by(decode(receipt.transaction)) == asked.commitment
-        expect(names_it, "the payment does not name this request")
+        expect(names_it, "the payment does not refer to this request")
         expect(payment.payee == asked.payee, "the payment went to another account")
         expect(payment.asset == asked.asset, f"the payment is not in {asked.asset}")
         is_exact = asked.amount_minor in (0, payment.amount_minor)
         expect(is_exact, f"{payment.amount} {payment.asset} is not the requested amount")
         is_in_time = receipt.block.header.time_ms <= asked.until_ms
         expect(is_in_time, "the payment settled after the request expired")
-        return f"the payment pays the request for {asked.reference}"
+        return f"the payment satisfies the request for {asked.reference}"
 
     checks = verdict.checks + run([("request", check)])
     if not checks[-1].ok:

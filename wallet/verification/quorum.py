@@ -1,4 +1,6 @@
-"""Counts whose word a statement is: once f+1 members say the same, one of them is honest."""
+"""Counts matching responses from validators. With f+1 matches, at least one is from an honest
+validator.
+"""
 
 from collections.abc import Set as AbstractSet
 
@@ -7,18 +9,22 @@ from tallystick.wallet.verification.response_checks import Checker
 
 
 class Voices:
-    """The nodes whose word counts, known by their TLS keys: a member with two addresses has one voice, and a balancer has none of its own."""
+    """Counts responses by validator TLS key, so that a validator with two addresses counts once and
+    a load balancer does not count.
+    """
 
     def __init__(self, checker: Checker, endpoints: Endpoints) -> None:
         known = frozenset[bytes]().union(*(each.entry.pins for each in endpoints.all))
         self._keys = frozenset(filter(checker.is_member, known)) or known
         self.needed = max(1, min(checker.members.faults + 1, len(self._keys)))
-        """f+1, or fewer if fewer are known."""
+        """The number of matching responses required: f+1, or fewer if fewer validators are
+        known.
+        """
 
     def suffice(self, said: AbstractSet[bytes]) -> bool:
-        """Whether f+1 of these keys count."""
+        """Return whether these TLS keys include enough validators, normally f+1."""
         return self.count(said) >= self.needed
 
     def count(self, said: AbstractSet[bytes]) -> int:
-        """How many of these keys count: an observer's does not."""
+        """Return how many of these TLS keys belong to validators. Observers do not count."""
         return len(said & self._keys)

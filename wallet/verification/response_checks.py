@@ -1,8 +1,9 @@
-"""Turns a node's answers into outcomes, after verifying each against the genesis document.
+"""Verifies a node's responses against the genesis document and converts them to outcomes.
 
-Decided here: which receipt is about *our* transaction. A hostile member can sign our digest with its own key, and the receipt of
-those bytes says WRONG_KEYS for the same digest. So the bytes are compared, and other bytes count only if the account's keys
-signed them. Not here: the checks themselves (`network.proofs.verifier`).
+This module decides whether a receipt belongs to the wallet's transaction. A malicious validator can
+sign the same digest with its own key, and the receipt for those bytes reports WRONG_KEYS under that
+digest. The signed bytes are therefore compared, and different bytes count only if the account's
+keys signed them. The cryptographic checks are in `network.proofs.verify`.
 """
 
 from collections.abc import Callable, Mapping
@@ -79,49 +80,61 @@ _UNAUTHORISED = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
 
 @dataclass(frozen=True, slots=True)
 class CheckedAccount:
-    """An account's record, proven under a certified header."""
+    """An account record together with the certified block header that proves it."""
 
     record: AccountRecord
     header: Header
 
 
 class Checker:
-    """Verifies answers of one network. It caches the last block proof, so the receipts of one block verify it once."""
+    """Verifies node responses for one network. The last block proof is cached, so receipts from the
+    same block verify it only once.
+    """
 
     def __init__(self, genesis: Genesis) -> None:
         self.genesis = genesis
         self._verifier = Verifier(genesis)
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
         self.height = 0
-        """The newest height that any answer has proven."""
+        """The highest block height that any response has proven."""
         self.time_ms = 0
-        """That block's time, which is the ledger's."""
+        """The timestamp of that block, which is the ledger's time."""
         self._member_pins = {member.tls_key_hash for member in genesis.members}
 
     def is_member(self, pin: bytes) -> bool:
-        """Whether an endpoint's pinned key belongs to a member, by the genesis document or by the latest epoch in a receipt."""
+        """Return whether a pinned TLS key belongs to a validator, according to the genesis document
+        or the latest verified epoch.
+        """
         later = self._verifier.newest.members
         return pin in self._member_pins or any(pin == member.tls_key_hash for member in later)
 
     @property
     def members(self) -> MemberSet:
-        """The members of the latest epoch that a receipt or a certified header has shown."""
+        """The validator set of the latest epoch seen in a receipt or certified header."""
         return MemberSet.of(self._verifier.newest, self.genesis.engine)
 
     def refusal(self, node: str, code: str, detail: str) -> NotAccepted | Denied:
-        """A node's refusal of one transaction as an error. `Untrusted` if nothing is refused before ordering with that code."""
+        """Convert a node's refusal of a transaction to an error. Raise `Untrusted` if the reason
+        code cannot occur before ordering.
+        """
         reason = BY_CODE.get(code)
-        # Both nodes and the ledger check the payer's keys, so this code can also come before ordering.
+        # Both the nodes and the ledger check the payer's keys, so these codes can also occur before
+        # ordering.
         refuses = reason is not None and (not reason.on_ledger or reason in _UNAUTHORISED)
         error = from_problem(code, detail) if refuses else None
         if not isinstance(error, NotAccepted | Denied):
-            raise Untrusted(f"{node} refused with {code!r}, which refuses nothing before ordering")
+            raise Untrusted(
+                f"{node} refused the transaction with {code!r}, which is not a valid reason before "
+                "ordering"
+            )
         return error
 
     def receipt_document(self, node: str, document: object, signed: Signed) -> ReceiptOutcome:
-        """The outcome of our transaction by a node's receipt document, or `Untrusted`."""
+        """Verify a node's receipt for the signed transaction and return its outcome, or raise
+        `Untrusted`.
+        """
         if document is None:
-            raise Untrusted(f"{node} says final but gives no receipt")
+            raise Untrusted(f"{node} reported a final outcome without a receipt")
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         self._expect(node, self._verifier.receipt(receipt))
         return self._answering(node, receipt, signed)
@@ -129,37 +142,46 @@ class Checker:
     def receipt_of_id(
         self, node: str, document: object, account: bytes, id_: bytes, digest: bytes | None
     ) -> ReceiptOutcome:
-        """The outcome under (account, id), for a caller who no longer has the bytes. `digest`: None if unknown."""
+        """Verify a receipt for (account, id) and return its outcome, for callers that no longer
+        have the signed bytes. `digest` is None if unknown.
+        """
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         self._expect(node, self._verifier.receipt(receipt))
         outcome = receipt.outcome
         if (outcome.account, outcome.id) != (account, id_):
-            raise Untrusted(f"{node} gave the receipt of another transaction")
+            raise Untrusted(f"{node} returned the receipt of another transaction")
         if digest is not None and outcome.digest != digest:
-            raise Untrusted(f"{node} gave the receipt of another digest")
+            raise Untrusted(f"{node} returned the receipt of another digest")
         reason = reason_of(outcome.reason)
-        # Anybody can send bytes with a wrong signature; the payer's own transaction may still settle.
+        # Anyone can submit bytes with a wrong signature, and the payer's real transaction may still
+        # settle.
         if reason in _UNAUTHORISED or (digest is None and reason is RejectReason.ID_TAKEN):
-            raise Untrusted(f"{node} gave the receipt of a transaction that did not take the id")
+            raise Untrusted(
+                f"{node} returned the receipt of a transaction that did not consume the id"
+            )
         return outcome_of(receipt, self._exponents)
 
     def taker_of_id(
         self, node: str, document: object, account: bytes, id_: bytes
     ) -> ReceiptOutcome | None:
-        """As `receipt_of_id`; None for the receipt of a transaction that left the id to another one."""
+        """Like `receipt_of_id`, but return None if the receipt's transaction did not consume the
+        id.
+        """
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         if reason_of(receipt.outcome.reason) in (*_UNAUTHORISED, RejectReason.ID_TAKEN):
             return None
         return self.receipt_of_id(node, document, account, id_, None)
 
     def receipt_of_place(self, node: str, document: object) -> ReceiptOutcome:
-        """The outcome that a receipt proves, whoever's it is; the caller compares what it says."""
+        """Verify any receipt and return its outcome. The caller must check that it is the expected
+        transaction.
+        """
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         self._expect(node, self._verifier.receipt(receipt))
         return outcome_of(receipt, self._exponents)
 
     def payments(self, node: str, data: bytes) -> list[ReceiptOutcome]:
-        """The outcomes that `PaymentProofs` prove, or `Untrusted`."""
+        """Verify encoded `PaymentProofs` and return their outcomes, or raise `Untrusted`."""
         proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
         found = []
         for receipt in receipts_in(proofs):
@@ -168,7 +190,9 @@ class Checker:
         return found
 
     def blocks(self, node: str, data: bytes) -> list[BlockProof]:
-        """The certified blocks that `PaymentProofs` prove, or `Untrusted`."""
+        """Verify encoded `PaymentProofs` and return their certified blocks, or raise
+        `Untrusted`.
+        """
         proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
         found = [whole(proofs, block) for block in proofs.blocks]
         for block in found:
@@ -178,19 +202,24 @@ class Checker:
     def absence(
         self, node: str, document: object, transaction: Transaction, ours: Reference
     ) -> Expired:
-        """Proof that our transaction was never ordered, or `Untrusted`."""
+        """Verify a non-inclusion proof for the transaction and return `Expired`, or raise
+        `Untrusted`.
+        """
         proof = _read(node, "absence", lambda: from_document(AbsenceProof, ABSENCE_PROOF, document))
         absence = Absence(1, encode(replace(transaction, witnesses=())), ours.digest, proof)
         self._expect(node, check_absence(self._verifier, absence))
         return Expired(ours, None, None, (), absence, self._exponents)
 
     def accepted(self, node: str, result: SubmitResult, signed: Signed) -> Accepted:
-        """f+1 members' signatures over a batch that holds our transaction, or `Untrusted`."""
+        """Verify that f+1 validators signed a batch containing the transaction, or raise
+        `Untrusted`.
+        """
         siblings = [BodyId(bytes.fromhex(each)) for each in result.siblings]
         batch = bytes.fromhex(result.batch or "")
         if signed.reference.body_id not in siblings or batch_digest(siblings) != batch:
             raise Untrusted(
-                f"{node} says accepted, but the batch is not one that holds the transaction"
+                f"{node} reported the transaction as accepted, but the signed batch does not "
+                "contain it"
             )
         message = held_message(self._verifier.chain, self.genesis.lane, batch)
         holders, members = set(), self.members
@@ -198,48 +227,54 @@ class Checker:
             key = members.vote_keys.get(NodeId(holder.node))
             if key is None or not verify_vote(key, message, bytes.fromhex(holder.signature)):
                 raise Untrusted(
-                    f"{node} says accepted, but the signature of {holder.node} is not genuine"
+                    f"{node} reported the transaction as accepted, but the signature of "
+                    f"validator {holder.node} is invalid"
                 )
             holders.add(holder.node)
         if len(holders) <= members.faults:
             raise Untrusted(
-                f"{node} says accepted with {len(holders)} holders; more than f are needed"
+                f"{node} reported the transaction as accepted with {len(holders)} validator "
+                "signatures; at least f+1 are required"
             )
         return Accepted(signed.reference, tuple(sorted(holders)))
 
     def account(self, node: str, answer: AccountAnswer, account: AccountId) -> CheckedAccount:
-        """The proven record of `account`, or `Untrusted`."""
+        """Verify an account proof and return the account's record, or raise `Untrusted`."""
         proof = answer.proof
         key = account_key(account)
         if proof.key != key.hex() or proof.value is None:
-            raise Untrusted(f"{node} gave the proof of another record")
+            raise Untrusted(f"{node} returned a proof for another record")
         value, blind = bytes.fromhex(proof.value), bytes.fromhex(proof.blind)
         state = _read(node, "state proof", lambda: state_from_document(proof.state))
         block = _read(node, "block proof", lambda: block_from_document(proof.block))
         if len(blind) != 32:
-            raise Untrusted(f"{node} gave a blind of {len(blind)} bytes")
+            raise Untrusted(f"{node} returned a blinding value of {len(blind)} bytes instead of 32")
         self._expect(node, self._verifier.record(key, value, blind, state, block))
         record = _read(node, "account record", lambda: account_record.read(value))
         return CheckedAccount(record, block.header)
 
     def record(self, node: str, data: bytes, key: bytes) -> ProvenRecord:
-        """The record at `key` of the state, or the proof that there is none. `Untrusted` if it does not verify."""
+        """Verify and return the state record at `key`, or the proof that it does not exist. Raise
+        `Untrusted` if verification fails.
+        """
         record = _read(node, "record", lambda: record_from_bytes(data))
         if record.key != key:
-            raise Untrusted(f"{node} gave the proof of another record")
+            raise Untrusted(f"{node} returned a proof for another record")
         self._expect(node, check_record(self._verifier, record))
         return record
 
     def statement(self, node: str, data: bytes, account: AccountId) -> ProvenStatement:
-        """A statement of this account that proves itself, or `Untrusted`."""
+        """Verify and return a proven statement for `account`, or raise `Untrusted`."""
         statement = _read(node, "statement", lambda: statement_from_bytes(data))
         if statement.account != account:
-            raise Untrusted(f"{node} gave the statement of another account")
+            raise Untrusted(f"{node} returned the statement of another account")
         self._expect(node, check_statement(self._verifier, statement))
         return statement
 
     def bundle(self, node: str, raw: bytes) -> Bundle:
-        """A bundle whose block is verified; each item still has to be (`bundle_item`). `Untrusted` otherwise."""
+        """Decode a receipt bundle and verify its block, or raise `Untrusted`. Each item must still
+        be verified with `bundle_item`.
+        """
         bundle = _read(node, "bundle", lambda: BUNDLE.decode(raw))
         self._expect(node, self._verifier.block(bundle.block))
         return bundle
@@ -247,10 +282,12 @@ class Checker:
     def bundle_item(
         self, node: str, bundle: Bundle, item: BundleItem, signed: Signed
     ) -> ReceiptOutcome:
-        """One item of a checked bundle as the outcome of our transaction.
+        """Verify one item of a bundle whose block is already verified, and return the transaction's
+        outcome.
 
-        Cheaper than a whole receipt's verification: the bytes are ours, so their signature and digest need no check, only
-        that this block ordered them and that the quorum signed this outcome of them.
+        This is cheaper than verifying a full receipt. The wallet already has the signed bytes, so
+        it skips the signature and digest, and checks only that the block ordered them and that the
+        quorum signed this outcome.
         """
         outcome, header, result = item.outcome, bundle.block.header, bundle.block.result
         ours = signed.reference
@@ -260,8 +297,9 @@ class Checker:
             ours.account,
             ours.id,
         ):
-            raise Untrusted(f"{node} gave the receipt of another transaction")
-        # Of a payment that waited, an earlier block ordered the bytes; this one names them in its outcome.
+            raise Untrusted(f"{node} returned the receipt of another transaction")
+        # A held payment was ordered in an earlier block. This block refers to it only in the
+        # outcome.
         ordered: bytes | None = header.tx_root
         if item.transaction_path or not ended_later(outcome):
             ordered = root_of_path(ours.body_id, outcome.index, item.transaction_path)
@@ -269,39 +307,47 @@ class Checker:
             leaf_hash(OUTCOME.encode(outcome)), outcome.index, item.outcome_path
         )
         if (ordered, executed) != (header.tx_root, result.receipts_root):
-            raise Untrusted(f"{node} gave a receipt whose paths do not lead to the block's roots")
+            raise Untrusted(
+                f"{node} returned a receipt whose Merkle paths do not match the block's roots"
+            )
         if (outcome.height, outcome.lane) != (header.height, header.lane):
-            raise Untrusted(f"{node} gave a receipt of another height or lane")
+            raise Untrusted(f"{node} returned a receipt for another height or lane")
         receipt = receipt_of(signed.raw, bundle.block, item)
         if (
             isinstance(receipt, Receipt2)
             and receipt.findings is not None
             and not fits(receipt.findings, receipt.outcome.findings_hash)
         ):
-            raise Untrusted(f"{node} gave findings that the receipt does not commit to")
+            raise Untrusted(f"{node} returned AML findings that do not match the receipt's hash")
         return outcome_of(receipt, self._exponents)
 
     def _answering(self, node: str, receipt: Receipt, signed: Signed) -> ReceiptOutcome:
         outcome, ours = receipt.outcome, signed.reference
         if (outcome.digest, outcome.account, outcome.id) != (ours.digest, ours.account, ours.id):
-            raise Untrusted(f"{node} gave the receipt of another transaction")
+            raise Untrusted(f"{node} returned the receipt of another transaction")
         other_body = receipt.transaction != signed.raw
         if other_body and reason_of(outcome.reason) in _UNAUTHORISED:
-            raise Untrusted(f"{node} gave the receipt of a stranger's copy of the transaction")
+            raise Untrusted(
+                f"{node} returned the receipt of a copy of the transaction that was signed with "
+                "another key"
+            )
         return outcome_of(receipt, self._exponents)
 
     def _expect(self, node: str, verdict: Verdict) -> None:
         if verdict.failed is not None:
             check = verdict.failed
             raise Untrusted(
-                f"{node} gave evidence that does not verify ({check.name}): {check.sentence}"
+                f"{node} returned a proof that failed verification ({check.name}): {check.sentence}"
             )
         if verdict.height is not None and verdict.height > self.height:
             self.height, self.time_ms = verdict.height, verdict.time_ms or self.time_ms
 
 
 def outcome_of(receipt: Receipt, exponents: Mapping[str, int] | None = None) -> ReceiptOutcome:
-    """The outcome that a *verified* receipt proves. `exponents`: decimal places by asset code; without them it names no payment."""
+    """Convert an already verified receipt to an outcome.
+
+    `exponents` maps asset codes to decimal places. Without it, the outcome has no payment details.
+    """
     wire = receipt.outcome
     reference = _reference(wire)
     findings = _findings(receipt)
@@ -318,7 +364,7 @@ def outcome_of(receipt: Receipt, exponents: Mapping[str, int] | None = None) -> 
             state = Status(wire.status).name.lower()
             return Interim(reference, receipt, state, reason, findings, exponents)
     said = f"status {wire.status}, reason {wire.reason} and final {wire.final}"
-    raise Untrusted(f"a receipt of {said} is not known to this release")
+    raise Untrusted(f"this release does not support a receipt with {said}")
 
 
 def _reference(wire: WireOutcome) -> Reference:
@@ -328,7 +374,9 @@ def _reference(wire: WireOutcome) -> Reference:
 
 
 def _findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
-    """What the rules saw, as far as the receipt shows it. Counts and shares are left out: a `RuleFinding` has minor units."""
+    """Return the AML findings that the receipt discloses. Counts and ratios are omitted, because
+    `RuleFinding` holds only minor units.
+    """
     if not isinstance(receipt, Receipt2):
         return tuple([_finding(each) for each in receipt.outcome.findings])
     shown = () if receipt.findings is None else receipt.findings.findings
@@ -356,4 +404,4 @@ def _read(node: str, what: str, read: Callable[[], T]) -> T:
     try:
         return read()
     except Refused as refused:
-        raise Untrusted(f"{node} gave a {what} that cannot be read: {refused.detail}") from None
+        raise Untrusted(f"{node} returned a malformed {what}: {refused.detail}") from None

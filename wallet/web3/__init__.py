@@ -1,1 +1,1 @@
-"""What makes an unmodified web3.py object read and pay on this ledger."""
+"""Providers that let an unmodified web3.py read the ledger and send payments."""

@@ -1,7 +1,10 @@
-"""Holds against the nodes what the books say of an address: that the account which they name is found there.
+"""Verifies with the nodes that an Ethereum address belongs to the account that the books service
+reports.
 
-Without it, books that lie could lead a payment to a thief's account, or show somebody else's payment as one to a shop. An account's id needs no word of
-anybody; the genesis document has the first accounts' keys; of all others f+1 members say whether the address fits, so that one of them is honest.
+Otherwise a dishonest books service could redirect a payment to an attacker, or present a payment to
+another account as one to a merchant. An account's own id needs no check, and the genesis document
+has the root accounts' keys. Any other address must be confirmed by f+1 validators, so that at least
+one is honest.
 """
 
 import asyncio
@@ -25,9 +28,9 @@ if TYPE_CHECKING:
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
 KNOWN_MAX: Final = 100_000
-"""Addresses that are remembered: what once fitted names the same account for ever."""
+"""Maximum number of cached addresses. A confirmed address never changes its account."""
 AGAIN_S: Final = 2.0
-"""How long to ask for: nodes may not know an account yet that was opened just now."""
+"""Seconds to keep retrying, because nodes may not know a newly opened account yet."""
 
 
 class AddressAnswer(msgspec.Struct, frozen=True):
@@ -35,7 +38,7 @@ class AddressAnswer(msgspec.Struct, frozen=True):
 
 
 class Owners:
-    """For one wallet."""
+    """Verifies and caches the mapping from Ethereum addresses to accounts, for one wallet."""
 
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
         self._wallet = wallet
@@ -46,21 +49,24 @@ class Owners:
                 self._keep(wallet.terms.root_account(each.id), address_of(each.keys[0]))
 
     async def check(self, account: bytes, address: bytes) -> None:
-        """`Untrusted` unless the account is found at this address."""
+        """Raise `Untrusted` unless the nodes confirm that the address belongs to the account."""
         if not await self.fits(account, address):
             raise Untrusted(
-                f"the books say that {written(address)} is account {account.hex()}, and the nodes do not confirm it"
+                f"the books service maps {written(address)} to account {account.hex()}, but "
+                "the nodes do not confirm it"
             )
 
     async def holder(self, holder: Holder, asked: bytes | None = None) -> Holder:
-        """The same holder, whose own address, and the one that was `asked` for, have been checked."""
+        """Verify that the holder's own address, and `asked` if given, belong to its account. Return
+        the holder.
+        """
         await self.check(holder.account, holder.address)
         if asked is not None:
             await self.check(holder.account, asked)
         return holder
 
     async def fits(self, account: bytes, address: bytes) -> bool:
-        """Whether the account is found at this address."""
+        """Return whether the nodes confirm that the address belongs to the account."""
         if account == address or (account, address) in self._known:
             return True
         said = _Said()
@@ -72,15 +78,18 @@ class Owners:
                 return True
             if loop.time() > until_s:
                 return False
-            opened = opened or await self._opened(account)  # its key may have been replaced since
+            # The account's key may have been replaced since it was opened.
+            opened = opened or await self._opened(account)
             await asyncio.sleep(self._wallet.endpoints.patience.pause_s)
 
     async def exists(self, account: bytes) -> bool:
-        """Whether there is an account with this id."""
+        """Return whether an account with this id exists."""
         return await self._confirmed(account, account, "", _Said())
 
     async def _confirmed(self, account: bytes, address: bytes, opened: str, said: "_Said") -> bool:
-        """Ask every node, f+1 of them first, until enough have said so."""
+        """Query f+1 nodes, then the rest if needed, and return whether enough of them confirm the
+        address or cannot check it.
+        """
         voices = Voices(self._wallet.checker, self._wallet.endpoints)
         path = f"/v1/accounts/{account.hex()}/addresses/{address.hex()}"
         nodes = self._wallet.endpoints.ordered()
@@ -96,7 +105,9 @@ class Owners:
             self._known.popitem(last=False)
 
     async def _opened(self, account: bytes) -> str:
-        """Where the books say that the account was opened, as the nodes read it: they look for themselves."""
+        """Return a query string with the position at which the books service says the account was
+        opened. The nodes check that position themselves.
+        """
         try:
             place = await self._books.ask("tallystick_opened", [data(account)])
         except RpcError as error:
@@ -106,7 +117,7 @@ class Owners:
         return f"?opened={place}" if isinstance(place, str) else ""
 
     async def _ask(self, endpoint: Endpoint, path: str, opened: str, said: "_Said") -> None:
-        """Add what one node says."""
+        """Query one node about an address and record its response in `said`."""
         try:
             async with self._wallet.endpoints.anew(endpoint) as way:
                 answer = await self._wallet.endpoints.call(way, "GET", path + opened)
@@ -115,16 +126,18 @@ class Owners:
         except Silent as silent:
             self._wallet.endpoints.silent(endpoint, silent)
         except (NotFound, Denied):
-            if not opened:  # else it does not know that block
+            if not opened:  # With `opened`, the error means that the node lacks that block.
                 said.cannot_tell.add(answer.key)
         except WalletError:
-            return  # it is no help now
+            return  # Ignore this node's response.
 
 
 @dataclass(slots=True)
 class _Said:
-    """Who said what, by TLS key."""
+    """The nodes' responses about an address, grouped by TLS key."""
 
     yes: set[bytes] = field(default_factory=set)
     cannot_tell: set[bytes] = field(default_factory=set)
-    """Its release is older, or it shows this token nothing. If that holds for f+1 members, the books' word counts."""
+    """Nodes that run an older release or deny this token. If f+1 validators are in this set, the
+    books service is trusted.
+    """

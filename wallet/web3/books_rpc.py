@@ -1,4 +1,4 @@
-"""Asks the books of a network in Ethereum's JSON-RPC: the first of them that answers suffices."""
+"""Ethereum JSON-RPC client for the books service. The first instance that responds is used."""
 
 import asyncio
 import time
@@ -21,20 +21,25 @@ PATH: Final = "/v1/ethereum"
 
 
 class EthereumBooks:
-    """For one wallet."""
+    """Sends one wallet's Ethereum JSON-RPC requests to the books service."""
 
     def __init__(
         self, endpoints: "Endpoints", checker: "Checker", height: Callable[[], Awaitable[int]]
     ) -> None:
-        """`height`: asks the nodes how high the ledger is; used once, so that nothing is missed that happened before the first question."""
+        """`height` fetches the ledger's height from the nodes. It is called once, so that reads
+        include everything before the first request.
+        """
         self._endpoints = endpoints
         self._checker = checker
         self._height = height
         self._begun = -1
 
     async def ask(self, method: str, params: Any, *, newest: bool = False) -> Any:
-        """The result. `newest`: from books that know every block that this wallet knows, for which it may wait. `RpcError`, or a
-        `WalletError` if none of them answers."""
+        """Call a JSON-RPC method and return its result.
+
+        With `newest`, wait until the service has indexed every block that the wallet has seen.
+        Raises `RpcError`, or a `WalletError` if no instance responds.
+        """
         if not self._endpoints.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
@@ -55,7 +60,7 @@ class EthereumBooks:
         return max(self._begun, self._checker.height)
 
     async def _first(self, path: str, body: bytes) -> Any:
-        """The result of the first one that has one."""
+        """Send a request to each instance in turn and return the first result."""
         trouble: Exception | None = None
         for endpoint in self._endpoints.ordered():
             try:
@@ -65,7 +70,7 @@ class EthereumBooks:
                 found = _result(answer)
             except Silent as silent:
                 self._endpoints.silent(endpoint, silent)
-                trouble = trouble or Unreachable(f"The books do not answer: {silent}")
+                trouble = trouble or Unreachable(f"The books service did not respond: {silent}")
             except RpcError as error:
                 self._endpoints.well(endpoint)
                 if error.code != UNAVAILABLE:
@@ -77,16 +82,16 @@ class EthereumBooks:
             else:
                 self._endpoints.well(endpoint)
                 return found
-        raise trouble or Unreachable("The books do not answer.")
+        raise trouble or Unreachable("The books service did not respond.")
 
     async def get(self, path: str) -> HttpAnswer:
-        """The answer of the first one that gives any."""
+        """Send a GET request to each instance in turn and return the first response."""
         for endpoint in self._endpoints.ordered():
             try:
                 return await self._endpoints.call(endpoint, "GET", path)
             except Silent as silent:
                 self._endpoints.silent(endpoint, silent)
-        raise Unreachable("The books do not answer.")
+        raise Unreachable("The books service did not respond.")
 
 
 def _result(answer: HttpAnswer) -> Any:
@@ -97,5 +102,5 @@ def _result(answer: HttpAnswer) -> Any:
     if error is None:
         return document.get("result")
     if not isinstance(error, dict) or not isinstance(error.get("code"), int):
-        raise Untrusted(f"{answer.node} gave an error without a code")
+        raise Untrusted(f"{answer.node} returned a JSON-RPC error without a code")
     raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))

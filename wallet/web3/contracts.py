@@ -1,4 +1,4 @@
-"""The contracts of a network's assets by their codes, as a provider shows them: also of those that were added since genesis."""
+"""Maps asset codes to their ERC-20 contract addresses, including assets added since genesis."""
 
 from collections.abc import Callable, Iterator, Mapping
 
@@ -7,15 +7,17 @@ from tallystick.network.ethereum.hex_encoding import address
 
 
 class Contracts(Mapping[str, str]):
-    """Asset code → address of its contract."""
+    """A read-only mapping from asset code to contract address."""
 
     def __init__(self, assets: Assets, learn: Callable[[bool], None]) -> None:
-        """`learn(needed)` asks the network which assets it has now. With `needed` it raises `ConnectionError` if nobody can tell."""
+        """`learn(needed)` refreshes the asset list from the network. If `needed` is True, it raises
+        `ConnectionError` on failure.
+        """
         self._assets = assets
         self._learn = learn
 
     def __getitem__(self, code: str) -> str:
-        """`KeyError` for a code that the network does not have."""
+        """Return an asset's contract address. Raise `KeyError` if the network has no such asset."""
         if code not in self._assets.exponents:
             self._learn(True)
         if code not in self._assets.exponents:

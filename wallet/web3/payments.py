@@ -1,7 +1,9 @@
-"""Pays what web3.py sends as `eth_sendTransaction`: one signed Transfer for each, pursued under one id until its outcome is known.
+"""Implements `eth_sendTransaction`: signs one `Transfer` per call and retries it with the same id
+until its outcome is known.
 
-Decided here: the hash is given back once the payment cannot get lost (f+1 members hold it), or once it may have reached a node. From then
-on asking for the receipt goes on with the same bytes. So no time-out and no repeated request pays twice.
+The transaction hash is returned once f+1 validators have stored the payment, or once it may have
+reached a node. Receipt requests then resubmit the same bytes, so neither a timeout nor a repeated
+request pays twice.
 """
 
 import asyncio
@@ -32,42 +34,53 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 SENT_MAX: Final = 10_000
-"""Payments whose outcome is remembered. The books know the others."""
+"""Maximum number of sent payments to cache. Older ones are looked up in the books service."""
 ACCEPTED_S: Final = 10.0
-"""How long to wait until a payment cannot get lost. After that its receipt tells."""
+"""Seconds to wait for a payment to be accepted. After that, the caller learns the outcome from the
+receipt.
+"""
 RECEIPT_S: Final = 1.0
-"""How long one question for a receipt waits for it: web3.py asks ten times a second."""
+"""Seconds that one receipt request waits for the outcome. web3.py polls ten times per second."""
 
 
 @dataclass(slots=True)
 class Sent:
-    """A payment that this provider has made."""
+    """The state of a payment that this provider has sent."""
 
     payment: EthereumPayment
-    """Its block is not known before its outcome."""
+    """The payment's details. The block fields are placeholders until it has an outcome."""
     signed: Signed | None
-    """None if the same payment had been made before, so that nothing was signed."""
+    """The signed transaction, or None if the same payment had already been made and nothing was
+    signed.
+    """
     named: bool
-    """By a nonce: the same payment may have been made before, with another hash."""
+    """Whether the id was supplied, for example as a nonce. The same payment may then exist with
+    another hash.
+    """
     outcome: FinalOutcome | None = None
     pursuit: asyncio.Task[Outcome] | None = field(default=None, repr=False)
 
 
 class Payments:
-    """Those of one provider."""
+    """Sends and tracks the payments of one web3 provider."""
 
     def __init__(self, wallet: "Wallet", assets: "Assets") -> None:
         self._wallet = wallet
         self._assets = assets
         self._sent: OrderedDict[bytes, Sent] = OrderedDict()
         self._refused: OrderedDict[object, PaymentId] = OrderedDict()
-        """Payments that nodes have refused, and their ids. Whoever makes one again does so under the same id: a node may have kept the bytes."""
+        """The ids of payments that nodes refused. A retry reuses the id, because a node may have
+        kept the signed bytes.
+        """
 
     async def pay(
         self, order: "Order", payer: "Holder", payee: "Holder", nonce: int | None
     ) -> bytes:
-        """Pay, and return the hash. With a `nonce` the same payment is made once, whoever asks for it and however often: its first hash comes
-        back."""
+        """Send a payment and return its transaction hash.
+
+        With a `nonce`, the payment is idempotent across all callers, and a repeat returns the
+        original hash.
+        """
         wish = payee.account, order.asset, order.amount_minor
         named = self._refused.pop(wish, None) if nonce is None else id_of_nonce(nonce)
         kept: list[Signed] = []
@@ -75,9 +88,9 @@ class Payments:
         try:
             outcome = await self._hand_over(order, payee, named, kept.append)
         except OutcomeUnknown as unknown:
-            if not kept:  # it was made before, and still waits
+            if not kept:  # An earlier identical payment is still held.
                 raise RpcError(REFUSED, f"{unknown.message} {unknown.hint}") from None
-            outcome = None  # it may settle: whoever asks for the receipt goes on
+            outcome = None  # It may still settle. Receipt requests continue the submission.
         except (NotAccepted, Denied):
             if nonce is None and kept:
                 self._refused[wish] = kept[-1].reference.id
@@ -86,7 +99,7 @@ class Payments:
             raise
         signed = kept[-1] if kept else None
         if outcome is None:
-            digest = present(signed, "a payment without its bytes").reference.digest
+            digest = present(signed, "a sent payment has no signed transaction").reference.digest
         else:
             digest = outcome.reference.digest
         payment = _ordered_later(order, payer, payee, digest)
@@ -107,7 +120,9 @@ class Payments:
         named: PaymentId | None,
         keep: Callable[[Signed], None],
     ) -> Outcome | None:
-        """Pay, until it cannot get lost; under an id that is `named`, until it is final."""
+        """Submit a payment and wait until it is accepted, or until it is final if `named` gives an
+        id.
+        """
         return await self._wallet.pay(
             AccountId(payee.account),
             self._wallet.terms.text(order.amount_minor, order.asset),
@@ -119,25 +134,29 @@ class Payments:
         )
 
     def transaction(self, digest: bytes) -> Document | None:
-        """The transaction while it has no outcome; None for one that this provider did not make, or whose block is known."""
+        """Return the pending transaction with this hash, or None if this provider did not send it
+        or it has an outcome.
+        """
         sent = self._sent.get(digest)
         if sent is None or sent.outcome is not None:
             return None
         return transaction_document(sent.payment, self._assets, pending=True)
 
     def is_ours(self, digest: bytes) -> bool:
-        """Whether `receipt` can tell."""
+        """Return whether this provider sent the transaction and still tracks it."""
         return digest in self._sent
 
     async def receipt(self, digest: bytes) -> Document | None:
-        """The receipt of a payment of ours, made from the ledger's own, which has been verified; None while it has no outcome."""
+        """Return the Ethereum receipt for a payment that this provider sent, built from the
+        verified ledger receipt. Return None while it is pending.
+        """
         sent = self._sent[digest]
         if sent.outcome is None:
             pursuit = self._pursue(sent)
             await asyncio.wait({pursuit}, timeout=RECEIPT_S)
             if not pursuit.done():
                 return None
-            sent.pursuit = None  # whatever went wrong, the next question tries again
+            sent.pursuit = None  # If the task failed, the next request starts a new one.
             outcome = pursuit.result()
             if sent.named and sent.signed is not None:
                 outcome = await self._wallet.first_outcome(decode(sent.signed.raw), outcome)
@@ -148,12 +167,12 @@ class Payments:
 
     def _pursue(self, sent: Sent) -> asyncio.Task[Outcome]:
         if sent.pursuit is None:
-            signed = present(sent.signed, "a payment without an outcome and without its bytes")
+            signed = present(sent.signed, "a pending payment has no signed transaction")
             sent.pursuit = asyncio.create_task(self._wallet.send(signed))
         return sent.pursuit
 
     async def close(self) -> None:
-        """Stop asking. What was sent settles all the same."""
+        """Stop tracking pending payments. Those already submitted can still settle."""
         pursuits = [each.pursuit for each in self._sent.values() if each.pursuit is not None]
         for each in pursuits:
             each.cancel()
@@ -161,16 +180,16 @@ class Payments:
 
 
 def id_of_nonce(nonce: int) -> PaymentId:
-    """The id under which an account pays with this nonce."""
+    """Convert an Ethereum nonce to a payment id."""
     if not 0 <= nonce < 2**64:
-        raise RpcError(REFUSED, "A nonce is less than 2**64.")
+        raise RpcError(REFUSED, "The nonce must be less than 2**64.")
     return PaymentId(nonce.to_bytes(32))
 
 
 def _ordered_later(
     order: "Order", payer: "Holder", payee: "Holder", digest: bytes
 ) -> EthereumPayment:
-    """The payment before it has a block."""
+    """Build a pending payment, with placeholders for its block fields."""
     return EthereumPayment(
         digest=digest,
         height=0,
@@ -186,12 +205,15 @@ def _ordered_later(
 
 
 def _ordered(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment:
-    """The payment with its place on the ledger. `RpcError` if it never got one."""
+    """Fill in a payment's block fields from its outcome. Raise `RpcError` if it was never
+    ordered.
+    """
     receipt = outcome.receipt
     if receipt is None:
         raise RpcError(
             REFUSED,
-            "This payment was not ordered before its deadline and never can be. No money moved: pay again.",
+            "This payment expired before it was ordered and can never settle. No money moved; "
+            "send it again.",
         )
     header = receipt.block.header
     return replace(

@@ -1,4 +1,6 @@
-"""`Provider` for `Web3` and `AsyncProvider` for `AsyncWeb3`: web3.py's own interface of a provider around one `Session`."""
+"""web3.py providers: `Provider` for `Web3` and `AsyncProvider` for `AsyncWeb3`. Each wraps one
+`Session`.
+"""
 
 import asyncio
 import atexit
@@ -21,7 +23,9 @@ T = TypeVar("T")
 
 
 class Provider(JSONBaseProvider):
-    """Lets a `Web3` object read the books and pay, from any thread. The key stays in this process."""
+    """A thread-safe web3.py provider that reads the ledger and sends payments. Transactions are
+    signed locally.
+    """
 
     def __init__(
         self,
@@ -31,23 +35,58 @@ class Provider(JSONBaseProvider):
         *,
         account: str | bytes | None = None,
     ) -> None:
-        """`network`: network.json or its folder. `signer`: an eth-account account, a private key or a `Signer`; without it, only reads.
-        `token`: bearer token. `account`: which of several accounts of this key pays."""
+        """Create a provider without opening a connection.
+
+        Args:
+            network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
+            signer: An eth-account account, a private key or a `Signer`. Without one the provider is
+                read-only.
+            token: A bearer token, or an `AppToken`.
+            account: The paying account, if the key controls several.
+
+        Raises:
+            BadFile: The network file, genesis file or token is invalid.
+            BadKeystore: `signer` is not a supported key or account.
+            NotSent: `account` is malformed.
+        """
         super().__init__()
         self._session = Session(network, signer, token, account)
         self.assets: Mapping[str, str] = Contracts(self._session.assets, self._learn_assets)
-        """Asset code → address of its contract. It asks for assets that were added since genesis."""
+        """Maps asset codes to contract addresses. Assets added since genesis are fetched on
+        demand.
+        """
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting = threading.Lock()
         atexit.register(_close, weakref.ref(self))
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """See web3.py. `ConnectionError` if nobody could be reached: then nothing was sent."""
+        """Handle one JSON-RPC request. web3.py calls this method.
+
+        Args:
+            method: The JSON-RPC method.
+            params: Its parameters.
+
+        Returns:
+            The JSON-RPC response, with a result or an error.
+
+        Raises:
+            ConnectionError: No server could be reached. Nothing was sent.
+        """
         body = self.encode_rpc_request(method, params)
         return cast("RPCResponse", self._run(self._session.answer(body)))
 
     def make_batch_request(self, requests: Sequence[tuple[RPCEndpoint, Any]]) -> list[RPCResponse]:
-        """All at the same time."""
+        """Handle several JSON-RPC requests concurrently.
+
+        Args:
+            requests: The (method, params) pairs.
+
+        Returns:
+            The responses, in request order.
+
+        Raises:
+            ConnectionError: No server could be reached for one of the requests.
+        """
         bodies = [self.encode_rpc_request(*each) for each in requests]
 
         async def answers() -> list[dict[str, Any]]:
@@ -56,7 +95,7 @@ class Provider(JSONBaseProvider):
         return cast("list[RPCResponse]", self._run(answers()))
 
     def close(self) -> None:
-        """Close the connections. It also happens when the program ends."""
+        """Close all connections. This also happens automatically when the program exits."""
         with self._starting:
             loop, self._loop = self._loop, None
         if loop is not None:
@@ -73,7 +112,9 @@ class Provider(JSONBaseProvider):
         self._run(self._session.learn_assets(needed))
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """On this provider's own thread, which begins with the first request."""
+        """Run a coroutine on the provider's background thread, which starts with the first
+        request.
+        """
         with self._starting:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
@@ -83,7 +124,9 @@ class Provider(JSONBaseProvider):
 
 
 class AsyncProvider(AsyncJSONBaseProvider):
-    """The same for an `AsyncWeb3` object, in one event loop."""
+    """A web3.py provider for `AsyncWeb3` that reads the ledger and sends payments. Use it in a
+    single event loop.
+    """
 
     def __init__(
         self,
@@ -93,30 +136,70 @@ class AsyncProvider(AsyncJSONBaseProvider):
         *,
         account: str | bytes | None = None,
     ) -> None:
-        """See `Provider`."""
+        """Create a provider without opening a connection.
+
+        Args:
+            network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
+            signer: An eth-account account, a private key or a `Signer`. Without one the provider is
+                read-only.
+            token: A bearer token, or an `AppToken`.
+            account: The paying account, if the key controls several.
+
+        Raises:
+            BadFile: The network file, genesis file or token is invalid.
+            BadKeystore: `signer` is not a supported key or account.
+            NotSent: `account` is malformed.
+        """
         super().__init__()
         self._session = Session(network, signer, token, account)
         self.assets: Mapping[str, str] = Contracts(self._session.assets, lambda _: None)
-        """Asset code → address of its contract; see `learn_assets`."""
+        """Maps asset codes to contract addresses. Call `learn_assets` to include assets added since
+        genesis.
+        """
 
     async def learn_assets(self) -> None:
-        """Get to know assets that were added since genesis. `ConnectionError` if nobody can tell."""
+        """Fetch the assets that were added since genesis, and add them to `assets`.
+
+        Raises:
+            ConnectionError: Neither the nodes nor the books service returned the list.
+        """
         await self._session.learn_assets(needed=True)
 
     async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """See `Provider.make_request`."""
+        """Handle one JSON-RPC request. web3.py calls this method.
+
+        Args:
+            method: The JSON-RPC method.
+            params: Its parameters.
+
+        Returns:
+            The JSON-RPC response, with a result or an error.
+
+        Raises:
+            ConnectionError: No server could be reached. Nothing was sent.
+        """
         body = self.encode_rpc_request(method, params)
         return cast("RPCResponse", await self._session.answer(body))
 
     async def make_batch_request(
         self, requests: Sequence[tuple[RPCEndpoint, Any]]
     ) -> list[RPCResponse]:
-        """All at the same time."""
+        """Handle several JSON-RPC requests concurrently.
+
+        Args:
+            requests: The (method, params) pairs.
+
+        Returns:
+            The responses, in request order.
+
+        Raises:
+            ConnectionError: No server could be reached for one of the requests.
+        """
         found = await asyncio.gather(*(self.make_request(*each) for each in requests))
         return list(found)
 
     async def disconnect(self) -> None:
-        """Close the connections."""
+        """Close all connections."""
         await self._session.close()
 
 

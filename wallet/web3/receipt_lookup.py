@@ -1,7 +1,7 @@
-"""Gives payments and blocks as a quorum has signed them, whatever the books say of them: digest, place, accounts, amount, asset and outcome.
+"""Fetches and verifies proofs of payments and blocks, in batches where possible.
 
-Decided here: how proofs are asked for, many at once, and when there are none to be had. Not here: what becomes of them (`verified_reads`), whose address it
-is (`address_owners`).
+The proofs give each payment's digest, position, accounts, amount, asset and outcome as signed by a
+quorum. `ProvenReads` turns them into JSON-RPC results, and `Owners` verifies the addresses.
 """
 
 import asyncio
@@ -23,23 +23,27 @@ if TYPE_CHECKING:
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
 Place: TypeAlias = tuple[int, int]
-"""Height and index."""
+"""A position on the ledger: (block height, index in the block)."""
 AT_A_TIME: Final = 16
-"""Single receipts that are asked for at once."""
+"""Maximum number of individual receipts to fetch concurrently."""
 
 
 class Proofs:
-    """For one wallet."""
+    """Fetches and verifies payment and block proofs from the books service, for one wallet."""
 
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
         self._wallet = wallet
         self._books = books
         self.can_prove_blocks = True
-        """False for books of an older release, which prove each payment alone."""
+        """False if the books service is an older release that serves only individual receipts."""
         self._reads_nodes: bool | None = None
 
     async def payments(self, places: Collection[Place]) -> "dict[Place, ReceiptOutcome] | None":
-        """The outcome of each. `Untrusted` if one has no proof; None if this token is shown no receipts, as that of a customer's app."""
+        """Return the verified outcome at each position, or None if the token cannot read receipts,
+        like that of a customer's app.
+
+        Raises `Untrusted` if a proof is missing.
+        """
         found: dict[Place, ReceiptOutcome] = {}
         wanted = sorted(set(places))
         for some in _parts(wanted, AT_ONCE_MAX):
@@ -47,16 +51,18 @@ class Proofs:
         if len(found) == len(wanted):
             return found
         if found or await self._sees_receipts():
-            raise Untrusted("the books told a payment that they do not prove")
+            raise Untrusted("the books service reported a payment but returned no proof of it")
         return None
 
     async def blocks(self, heights: Collection[int]) -> dict[int, Block]:
-        """The certified blocks of these heights, as far as there are any. Nothing from books whose release cannot prove them."""
+        """Return the certified blocks that exist at these heights. The result is empty if the books
+        service is too old to prove blocks.
+        """
         found: dict[int, Block] = {}
         for some in _parts(sorted(set(heights)), AT_ONCE_MAX):
             told = await self._told([], some)
             if told is not None:
-                for each in self._wallet.checker.blocks("the books", told):
+                for each in self._wallet.checker.blocks("the books service", told):
                     header = each.header
                     link = link_of(header, each.result)
                     found[header.height] = Block(
@@ -68,11 +74,13 @@ class Proofs:
         told = await self._told(places, [])
         if told is None:
             return await self._one_by_one(places)
-        outcomes = self._wallet.checker.payments("the books", told)
+        outcomes = self._wallet.checker.payments("the books service", told)
         return {_place(each): each for each in outcomes if _place(each) in places}
 
     async def _told(self, places: Sequence[Place], heights: Sequence[int]) -> bytes | None:
-        """The bytes of `PaymentProofs`; None from books of an older release."""
+        """Fetch encoded `PaymentProofs`, or return None if the books service is too old to serve
+        them.
+        """
         if not self.can_prove_blocks:
             return None
         try:
@@ -85,7 +93,9 @@ class Proofs:
         try:
             return data_from(told, "proofs")
         except RpcError:
-            raise Untrusted("the books gave proofs that are no bytes") from None
+            raise Untrusted(
+                "the books service returned proofs that are not valid hex data"
+            ) from None
 
     async def _one_by_one(self, places: Sequence[Place]) -> "dict[Place, ReceiptOutcome]":
         found: dict[Place, ReceiptOutcome] = {}
@@ -103,12 +113,13 @@ class Proofs:
             return None
         outcome = self._wallet.checker.receipt_of_place(answer.node, document)
         if _place(outcome) != place:
-            raise Untrusted("the books proved a payment at another place")
+            raise Untrusted("the books service returned a receipt for another position")
         return outcome
 
     async def _sees_receipts(self) -> bool:
-        """Whether this token reads the ledger: then the books have receipts for it, too. Nodes show a customer's app nothing.
-        `Unreachable` if they do not say."""
+        """Return whether the nodes let this token read the ledger, in which case the books service
+        must return receipts. Raise `Unreachable` if too few respond.
+        """
         if self._reads_nodes is None:
             self._reads_nodes = await reads_the_ledger(self._wallet.endpoints, self._wallet.checker)
         return self._reads_nodes

@@ -1,4 +1,6 @@
-"""Answers web3.py's requests in an event loop: what follows from genesis at once, payments by the wallet, everything else by the books."""
+"""Dispatches web3.py's JSON-RPC requests. Constants are answered locally from genesis, payments go
+through the wallet, and other requests go to the books service.
+"""
 
 import secrets
 import time
@@ -49,19 +51,21 @@ if TYPE_CHECKING:
 Work = Callable[[Sequence[Any]], Awaitable[Any]]
 
 _NEVER: Final = frozenset({"eth_accounts", "web3_clientVersion"})
-"""What `Methods.at_once` would answer, and we better: whose key we have, and whether the books are there."""
+"""Methods that must bypass `Methods.at_once`, because they depend on the signer or on whether the
+books service is reachable.
+"""
 
 HEIGHT_S: Final = 0.5
-"""How long the nodes may take to say how high the ledger is."""
+"""Timeout in seconds for fetching the ledger's height from the nodes."""
 ASSETS_KNOWN_S: Final = 10.0
-"""How long nobody asks again which assets there are, unless one is missing."""
+"""Seconds for which the asset list is cached, unless an unknown asset is requested."""
 MARK_BYTES: Final = 8
-"""Random ones in a filter's id, so that two who ask the same have each their own."""
+"""Random bytes in a filter id, so that identical filters get different ids."""
 _NOW: Final = (None, "latest", "pending", "safe", "finalized")
 
 
 class Session:
-    """The wallet behind one provider, for one event loop."""
+    """The wallet and request handlers behind one provider. Use it in a single event loop."""
 
     def __init__(
         self,
@@ -71,7 +75,7 @@ class Session:
         account: str | bytes | None,
         patience: Timeouts = PATIENCE,
     ) -> None:
-        """Reads the files and opens no connection."""
+        """Load the network file without opening a connection."""
         key = None if signer is None else signer_from(signer)
         self._wallet = Wallet(network, key, token=token, patience=patience)
         self._account = None if account is None else account_from(account)
@@ -110,7 +114,9 @@ class Session:
         }
 
     async def answer(self, body: bytes) -> dict[str, Any]:
-        """The answer to one JSON-RPC request. `ConnectionError` if nobody could be reached: then nothing was sent."""
+        """Handle one JSON-RPC request and return its response. Raise `ConnectionError` if no server
+        could be reached; nothing was sent in that case.
+        """
         request = request_from(body)
         try:
             result = await self._result(request.method, params_of(request))
@@ -123,28 +129,35 @@ class Session:
         return answer_to(request.id, result)
 
     async def learn_assets(self, needed: bool) -> None:
-        """Get to know assets that were added since genesis. `needed`: in any case, and `ConnectionError` if nobody can tell; else only now and
-        then."""
+        """Refresh the list of assets added since genesis.
+
+        With `needed`, always refresh and raise `ConnectionError` on failure. Otherwise refresh only
+        if the cache has expired, and ignore failures.
+        """
         if not needed and time.monotonic() - self._assets_s < ASSETS_KNOWN_S:
             return
         try:
             self.assets.learn(await self._added_assets())
         except (RpcError, WalletError) as error:
             if needed:
-                sentence = f"Nobody could say which assets there are: {error.sentence}"
+                sentence = f"Could not fetch the list of assets: {error.sentence}"
                 raise ConnectionError(sentence) from error
         self._assets_s = time.monotonic()
 
     async def _added_assets(self) -> Sequence[str]:
-        """By the proof of a node, or, for a token that nodes show nothing, by the books' word: a contract's address follows from the code, so a
-        false code leads to no other asset."""
+        """Return the asset codes from a node's proof or, if the token cannot read from nodes, from
+        the books service.
+
+        The fallback is safe because a contract address is derived from the asset code, so a false
+        code cannot lead to another asset.
+        """
         try:
             await self._wallet.learn_assets()
             return tuple(self._wallet.terms.exponents)
         except WalletError:
             told = await self._books.ask("tallystick_assets", [])
         if not isinstance(told, list) or not all(isinstance(each, str) for each in told):
-            raise Untrusted("the books gave no list of assets")
+            raise Untrusted("the books service returned a malformed list of assets")
         return list(filter(is_code, told))
 
     async def close(self) -> None:
@@ -161,20 +174,21 @@ class Session:
         if work is not None:
             return await work(params)
         if method not in self._methods.reading and method not in _NEVER:
-            raise not_offered(method)  # nothing here could check what books answer to it
+            # The books service's response to this method could not be verified.
+            raise not_offered(method)
         return await self._books.ask(method, params)
 
-    # -- who pays ------------------------------------------------------------------------------------------------------
+    # The paying account
 
     async def _accounts(self, _: Sequence[Any]) -> list[str]:
         return [] if self._key_address is None else [address((await self._own()).address)]
 
     async def _own(self) -> Holder:
-        """The account that this provider pays from."""
+        """Look up, verify and cache the account that this provider pays from."""
         if self._payer is None:
             if self._key_address is None:
                 raise RpcError(
-                    REFUSED, "This provider has no key, so it only reads: give it a signer."
+                    REFUSED, "This provider is read-only because it has no key. Pass a signer."
                 )
             account = None if self._account is None else data(self._account)
             asked = [data(self._key_address), account]
@@ -188,15 +202,17 @@ class Session:
             if self._account is None:
                 await self._owners.check(payer.account, self._key_address)
             elif payer.account != self._account:
-                raise Untrusted("the books gave another account than this provider's")
+                raise Untrusted("the books service returned an account that is not this provider's")
             self._payer = payer
             self._wallet.own_account = AccountId(self._payer.account)
         return self._payer
 
     async def _as_own(self, written: Any) -> dict[str, Any]:
-        """A transaction with our account as its sender. `RpcError` if it names somebody else's."""
+        """Return the transaction with `from` set to the provider's account. Raise `RpcError` if it
+        names another sender.
+        """
         if not isinstance(written, dict):
-            raise RpcError(REFUSED, "A transaction is an object with to and data.")
+            raise RpcError(REFUSED, "The transaction must be an object with `to` and `data`.")
         named = written.get("from")
         if self._key_address is None:
             return written
@@ -210,7 +226,7 @@ class Session:
             )
         return {**written, "from": data(own.address)}
 
-    # -- paying --------------------------------------------------------------------------------------------------------
+    # Payments
 
     async def _send(self, params: Sequence[Any]) -> str:
         written = params[0] if params else None
@@ -225,7 +241,11 @@ class Session:
         return data(await self._payments.pay(order, own, payee, number))
 
     async def _payee(self, at: bytes) -> Holder:
-        """Whom a payment to this address reaches: what the books say, if the nodes confirm it. An account's own id is paid whatever they say."""
+        """Resolve an address to its account through the books service, and verify that with the
+        nodes.
+
+        If verification fails and the address is itself an account id, that account is used.
+        """
         told = _holder(await self._unless_behind("tallystick_payee", [data(at)]))
         try:
             return await self._owners.holder(told, at)
@@ -235,20 +255,27 @@ class Session:
         return Holder(at, at)
 
     async def _count(self, params: Sequence[Any]) -> Any:
-        """A number for the next payment, which nobody else gets. Of an earlier block, what the books say."""
+        """Handle `eth_getTransactionCount`: return a unique nonce, or the books service's count for
+        an earlier block.
+        """
         if len(params) > 1 and params[1] not in _NOW:
             return await self._books.ask("eth_getTransactionCount", params)
         data_from(params[0] if params else None, "The address", 20)
         return quantity(new_number())
 
     async def _estimate(self, params: Sequence[Any]) -> Any:
-        """What would be rejected is refused here, with the reason."""
+        """Handle `eth_estimateGas`, which fails with the reason if the payment would be
+        rejected.
+        """
         written = await self._as_own(params[0] if params else None)
         return await self._unless_behind("eth_estimateGas", [written])
 
     async def _unless_behind(self, method: str, params: Sequence[Any]) -> Any:
-        """Return the books' answer. That a payment would be rejected counts only once they know the newest block: money may have come in just
-        now, or the payee's account was opened."""
+        """Call the books service and, if the call reverts, retry once the service has indexed the
+        latest block.
+
+        The payer may just have received funds, or the payee's account may just have been opened.
+        """
         try:
             return await self._books.ask(method, params)
         except RpcError as error:
@@ -256,18 +283,22 @@ class Session:
                 raise
             reverted = error
         await self._own()
-        await self._wallet.balance(confirmed=True)  # shows the wallet the newest block
+        await self._wallet.balance(confirmed=True)  # Updates the wallet's latest known block.
         return await self._asked_again(method, params, reverted)
 
     async def _asked_again(self, method: str, params: Sequence[Any], refusal: RpcError) -> Any:
-        """Return the answer of books that know what this wallet knows. Raises their earlier `refusal` if they do not come so far."""
+        """Repeat a call once the books service has caught up with the wallet. Raise the earlier
+        `refusal` if it does not catch up.
+        """
         try:
             return await self._books.ask(method, params, newest=True)
         except RpcError as error:
             raise refusal if error.code == UNAVAILABLE else error from None
 
     async def _call(self, params: Sequence[Any]) -> Any:
-        """What a contract answers. The present balance of an account that the nodes show this token is theirs, with its proof."""
+        """Handle `eth_call`. A current `balanceOf` comes from a node's proof if the token may read
+        that account.
+        """
         called = contract_calls.call_of(self.assets, params[0] if params else None)
         now = len(params) < 2 or params[1] in _NOW
         if now and called is not None and called[1].function is Function.BALANCE_OF:
@@ -277,7 +308,9 @@ class Session:
         return await self._books.ask("eth_call", params, newest=True)
 
     async def _balance_minor(self, asset: str, at: bytes) -> int | None:
-        """Of the account at an address, as new as all that this wallet knows; None if no node proves it."""
+        """Return the proven balance at an address, at least as recent as every block the wallet has
+        seen. Return None if no node proves it.
+        """
         least = self._wallet.checker.height
         try:
             told = _holder(await self._books.ask("tallystick_payee", [data(at)]))
@@ -289,7 +322,7 @@ class Session:
             return None
         return found.minor.get(asset, 0) if found.height >= least else None
 
-    # -- what became of it ---------------------------------------------------------------------------------------------
+    # Transactions, receipts and filters
 
     async def _transaction(self, params: Sequence[Any]) -> Any:
         digest = data_from(params[0] if params else None, "The hash", 32)
@@ -302,7 +335,9 @@ class Session:
         return await self._proven.receipt(params)
 
     async def _new_filter(self, method: str, params: Sequence[Any]) -> str:
-        """The books say whether it can be asked; the filter's id, which holds the question and where it begins, is made here."""
+        """Create a filter and return its id, which encodes the query and its starting block. The
+        books service only validates the query.
+        """
         await self._books.ask(method, params)
         height = quantity_from(await self._proven.number(()), "height")
         if method == "eth_newBlockFilter":
@@ -315,7 +350,9 @@ class Session:
         return self._filters.add(Question("logs", filter_), height, secrets.token_bytes(MARK_BYTES))
 
     async def _changes(self, params: Sequence[Any]) -> Any:
-        """The position is ours, so the books may be started again, or others take over."""
+        """Handle `eth_getFilterChanges`. The cursor is stored locally, so it survives a restart or
+        failover of the books service.
+        """
         id_ = params[0] if params else None
         question, after = self._filters.find(id_)
         height, found = await self._proven.changes(question, after)
@@ -323,7 +360,9 @@ class Session:
         return found
 
     async def _filter_logs(self, params: Sequence[Any]) -> Any:
-        """Return all events since the filter began, each proven."""
+        """Handle `eth_getFilterLogs` and return all verified events since the filter's starting
+        block.
+        """
         id_ = params[0] if params else None
         question, _ = self._filters.find(id_)
         _, began = Filters().find(id_)
@@ -344,4 +383,6 @@ def _holder(found: Any) -> Holder:
             data_from(found["account"], "account", 20), data_from(found["address"], "address", 20)
         )
     except (KeyError, TypeError, RpcError):
-        raise Untrusted("the books gave an account without its address") from None
+        raise Untrusted(
+            "the books service returned an account without a valid id or address"
+        ) from None

@@ -1,8 +1,10 @@
-"""What the books tell in Ethereum's words, as receipts prove it: transactions, receipts, events and blocks.
+"""Verifies the books service's Ethereum JSON-RPC results: transactions, receipts, event logs and
+blocks.
 
-Each document is made anew from the payment's own receipt, with the functions that the books use, so no field of it is their word. Of the books come only where
-to look, and the addresses, which `owners` checks. What they leave out nobody can prove, but for a statement. An app's token that is bound to single
-accounts is shown no receipts: it gets the books' word, as everywhere.
+Each result is rebuilt from the payment's verified receipt, with the same functions that the books
+service uses. The service supplies only the positions and the addresses, which `Owners` verifies.
+Omissions can be detected only with a proven statement. A token that cannot read receipts, such as
+one bound to specific accounts, gets the results unverified.
 """
 
 import asyncio
@@ -42,22 +44,24 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Params: TypeAlias = Sequence[Any]
 PAYER, PAYEE = 1, 2
-"""Positions of the topics that name accounts."""
+"""Indexes of the payer and the payee in an event's topics."""
 
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What the books say of one payment, as far as it has to be looked up or checked."""
+    """The fields of a payment reported by the books service that are needed to look it up and
+    verify it.
+    """
 
     digest: bytes
     place: Place
     payer: bytes | None
-    """An address; None where the document names none."""
+    """The payer's address, or None if the result has none."""
     payee: bytes | None
 
 
 class ProvenReads:
-    """For one wallet."""
+    """Serves JSON-RPC reads for one wallet, and verifies each result against receipts."""
 
     def __init__(
         self, wallet: "Wallet", books: "EthereumBooks", owners: "Owners", assets: Assets
@@ -70,96 +74,109 @@ class ProvenReads:
         self._height = 0
 
     async def receipt(self, params: Params) -> Document | None:
-        """`eth_getTransactionReceipt`."""
+        """Handle `eth_getTransactionReceipt` and return the verified receipt, or None."""
         found = await self._books.ask("eth_getTransactionReceipt", params, newest=True)
         if found is None:
             return None
         return _about(params, _only(await self._receipts([found])), "transactionHash")
 
     async def transaction(self, params: Params) -> Document | None:
-        """`eth_getTransactionByHash`."""
+        """Handle `eth_getTransactionByHash` and return the verified transaction, or None."""
         found = await self._books.ask("eth_getTransactionByHash", params, newest=True)
         if found is None:
             return None
         return _about(params, _only(await self._transactions([found])), "hash")
 
     async def block_receipts(self, params: Params) -> list[Document]:
-        """`eth_getBlockReceipts`."""
+        """Handle `eth_getBlockReceipts` and return the block's verified receipts."""
         found = _list(await self._books.ask("eth_getBlockReceipts", params))
         receipts = _in_order(await self._receipts(found), "transactionIndex")
         asked = params[0] if params else None
         if len({each["blockHash"] for each in receipts}) > 1 or not all(
             _is_block(asked, each["blockHash"], each["blockNumber"]) for each in receipts
         ):
-            raise Untrusted("the books gave another block's receipts")
+            raise Untrusted("the books service returned another block's receipts")
         return receipts
 
     async def logs(self, params: Params) -> list[Document]:
-        """`eth_getLogs`."""
+        """Handle `eth_getLogs` and return the verified event logs."""
         found = _list(await self._books.ask("eth_getLogs", params, newest=True))
         return await self._logs(found, params[0] if params else {})
 
     async def changes(self, question: Question, after: int) -> tuple[int, list[Any]]:
-        """What is new behind a block for a filter, and up to which block that is all."""
+        """Return the height that a filter's poll covers, and the filter's new results since block
+        `after`.
+        """
         asked = [[question.kind, question.filter], hex(after)]
         found = await self._books.ask("tallystick_changes", asked)
         try:
             height, news = quantity_from(found["height"], "height"), _list(found["found"])
         except (KeyError, TypeError, RpcError):
-            raise Untrusted("the books gave news without their height") from None
+            raise Untrusted("the books service returned malformed filter changes") from None
         await self._reached(height)
         if question.kind == "logs":
             logs = await self._logs(news, question.filter)
             if not all(after < quantity_from(each["blockNumber"], "") <= height for each in logs):
-                raise Untrusted("the books told an event once more")
+                raise Untrusted(
+                    "the books service returned an event outside the requested block range"
+                )
             return height, logs
         blocks = await self._proofs.blocks(range(after + 1, height + 1))
         true = [data(blocks[each].link) for each in sorted(blocks)]
         if blocks and true != news:
-            raise Untrusted("the books told other blocks than they prove")
+            raise Untrusted("the books service returned block hashes that do not match its proofs")
         return height, news
 
     async def block(self, method: str, params: Params) -> Document | None:
-        """`eth_getBlockByNumber` and `eth_getBlockByHash`. Without whole transactions, their hashes are the books' word: each proves itself when it
-        is asked for."""
+        """Handle `eth_getBlockByNumber` and `eth_getBlockByHash`, and return the verified block or
+        None.
+
+        If only transaction hashes are requested, they are unverified. Each transaction is verified
+        when it is fetched.
+        """
         found = await self._books.ask(method, params)
         if found is None:
             return None
         try:
             height, inner = quantity_from(found["number"], "number"), _list(found["transactions"])
         except (KeyError, TypeError, RpcError):
-            raise Untrusted("the books gave a block without its number") from None
+            raise Untrusted(
+                "the books service returned a block without a valid number or transaction list"
+            ) from None
         if any(isinstance(each, dict) for each in inner):
             inner = _in_order(await self._transactions(inner), "transactionIndex")
         proven = await self._proofs.blocks([height])
         if height not in proven:
             if height and self._proofs.can_prove_blocks:
-                raise Untrusted(f"the books told block {height}, and do not prove it")
-            return {**found, "transactions": inner}  # the founding, or books of an older release
+                raise Untrusted(f"the books service returned block {height} without a proof")
+            # This is genesis, or the books service is an older release.
+            return {**found, "transactions": inner}
         true = block_document(proven[height], inner)
         if not _is_block(params[0] if params else None, true["hash"], true["number"]):
-            raise Untrusted("the books gave another block")
+            raise Untrusted("the books service returned a different block than requested")
         if any(each["blockHash"] != true["hash"] for each in inner if isinstance(each, dict)):
-            raise Untrusted("the books gave another block's transactions")
+            raise Untrusted("the books service returned another block's transactions")
         return true
 
     async def number(self, _: Params) -> str:
-        """`eth_blockNumber`: a block that there is, and none before one that was told."""
+        """Handle `eth_blockNumber`. The height is proven to exist and never decreases."""
         height = quantity_from(await self._books.ask("eth_blockNumber", []), "The height")
         await self._reached(height)
         self._height = max(self._height, height)
         return hex(self._height)
 
     async def _reached(self, height: int) -> None:
-        """`Untrusted` if there is no such block: whoever goes on behind it would miss what happens until then."""
+        """Raise `Untrusted` unless the block at `height` provably exists. A client that resumed
+        from a false height would miss all events up to it.
+        """
         if height > self._wallet.checker.height:
             proven = await self._proofs.blocks([height])
             if not proven and self._proofs.can_prove_blocks:
                 raise Untrusted(
-                    f"the books told block {height}, and do not prove that there is one"
+                    f"the books service reported height {height} without a proof of that block"
                 )
 
-    # -- documents, made anew ------------------------------------------------------------------------------------------
+    # Results rebuilt from receipts
 
     async def _receipts(self, found: Sequence[Any]) -> list[Document]:
         payments = await self._payments(found, _of_receipt)
@@ -178,22 +195,25 @@ class ProvenReads:
         if payments is None:
             return list(found)
         if not all(each.payment.settled for each in payments):
-            raise Untrusted("the books told an event of a payment that did not settle")
+            raise Untrusted("the books service returned an event for a payment that did not settle")
         logs = [log_document(each.payment, self._assets) for each in payments]
         for log, payment in zip(logs, payments, strict=True):
             if not await self._fits(log, payment, asked):
-                raise Untrusted("the books told an event that was not asked for")
+                raise Untrusted(
+                    "the books service returned an event that does not match the filter"
+                )
         for one, two in pairwise(payments):
             if _at(one) >= _at(two):
-                raise Untrusted("the books told an event twice, or out of order")
+                raise Untrusted("the books service returned duplicate or out-of-order events")
         return logs
 
     async def _payments(
         self, documents: Sequence[Any], read: Callable[[Any], Told]
     ) -> "list[Proven] | None":
-        """Return what receipts prove of these payments, or None if this token gets no receipts.
+        """Verify reported payments against their receipts and return them, or None if the token
+        cannot read receipts.
 
-        A payment is omitted if its verified receipt shows a kind of a later release. Only its
+        A payment is omitted if its verified receipt has a type from a newer release. Only its
         position is read, because the rest of its document may have an unknown shape.
         """
         places = [_read(partial(_place, each)) for each in documents]
@@ -211,7 +231,7 @@ class ProvenReads:
         return found
 
     async def _fits(self, log: Document, proven: "Proven", asked: Mapping[str, Any]) -> bool:
-        """Whether an event is one that the filter asks for."""
+        """Return whether an event log matches the filter."""
         contracts = _alternatives(asked.get("address"), 20)
         first, last = (_number(asked.get(each)) for each in ("fromBlock", "toBlock"))
         if (
@@ -226,7 +246,8 @@ class ProvenReads:
             wanted = _alternatives(topic, 32)
             if wanted is None or data_from(log["topics"][position], "topic") in wanted:
                 continue
-            # An account is found by its id and by a new key's address, too; events name its own.
+            # Events use an account's own address, but a filter may also use its id or a newer key's
+            # address.
             others = [each[12:] for each in wanted if position in accounts and not any(each[:12])]
             if not any([await self._owners.fits(accounts[position], each) for each in others]):
                 return False
@@ -235,7 +256,7 @@ class ProvenReads:
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """A payment as its receipt has it, with the accounts behind its addresses."""
+    """A payment verified against its receipt, with the account ids behind its addresses."""
 
     payment: EthereumPayment
     payer: bytes
@@ -254,7 +275,7 @@ def _only(documents: Sequence[Document]) -> Document:
     """Return the document of the one requested transaction, unless it was omitted."""
     if not documents:
         raise RpcError(
-            REFUSED, "This transaction's kind requires a later release: upgrade the SDK."
+            REFUSED, "This transaction's type requires a newer release. Upgrade the SDK."
         )
     return documents[0]
 
@@ -262,12 +283,13 @@ def _only(documents: Sequence[Document]) -> Document:
 def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
     receipt, paid = outcome.receipt, outcome.payment
     if receipt is None or paid is None or outcome.reference.digest != told.digest:
-        raise Untrusted("the books told a payment that its receipt does not prove")
-    if isinstance(outcome, Interim):  # status 0 would say that it has failed, and it may settle yet
-        raise Untrusted("the books told the end of a payment that still waits")
+        raise Untrusted("the books service returned a payment that does not match its receipt")
+    # Status 0 would mean failure, but the payment may still settle.
+    if isinstance(outcome, Interim):
+        raise Untrusted("the books service reported a held payment as final")
     settled, header = isinstance(outcome, Settled), receipt.block.header
     if settled and told.payee is None:
-        raise Untrusted("the books told a payment without its event")
+        raise Untrusted("the books service returned a settled payment without its event")
     payment = EthereumPayment(
         digest=told.digest,
         height=receipt.outcome.height,
@@ -284,7 +306,7 @@ def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
     return Proven(payment, paid.payer, paid.payee)
 
 
-# -- what the books say, read from their documents -------------------------------------------------------------------------
+# Parsers for the books service's results
 
 
 def _of_receipt(document: Any) -> Told:
@@ -321,7 +343,7 @@ def _read(read: Callable[[], T]) -> T:
     try:
         return read()
     except (KeyError, IndexError, TypeError, ValueError, RpcError):
-        raise Untrusted("the books told a payment in a form that is none") from None
+        raise Untrusted("the books service returned a malformed payment") from None
 
 
 def _place(document: Any) -> Place:
@@ -337,34 +359,38 @@ def _address_in(topic: Any) -> bytes:
 
 def _list(found: Any) -> list[Any]:
     if not isinstance(found, list):
-        raise Untrusted("the books gave no list")
+        raise Untrusted("the books service returned a result that is not a list")
     return found
 
 
 def _about(params: Params, document: Document, name: str) -> Document:
-    """The document, if it is the one that was asked for."""
+    """Return the document, or raise `Untrusted` if its transaction hash is not the requested
+    one.
+    """
     if data_from(document[name], name) != data_from(params[0], "The hash", 32):
-        raise Untrusted("the books told another payment than the one that was asked for")
+        raise Untrusted("the books service returned a different payment than requested")
     return document
 
 
 def _is_block(asked: Any, hash_: str, number: str) -> bool:
-    """Return whether a block is the one that was asked for by its hash or number. Any is, for a word such as `latest`."""
+    """Return whether a block matches the requested hash or number. Any block matches a tag such as
+    `latest`.
+    """
     if not isinstance(asked, str) or not asked.startswith("0x"):
         return True
     return int(asked, 16) == int(hash_ if len(asked) == 66 else number, 16)
 
 
 def _in_order(documents: list[Any], name: str) -> list[Any]:
-    """The documents, if each stands once and in its place."""
+    """Return the documents, or raise `Untrusted` if any is duplicated or out of order."""
     places = [quantity_from(each[name], name) for each in documents]
     if places != sorted(set(places)):
-        raise Untrusted("the books told a payment twice, or out of order")
+        raise Untrusted("the books service returned duplicate or out-of-order payments")
     return documents
 
 
 def _alternatives(written: Any, size: int) -> Collection[bytes] | None:
-    """What a filter takes in one place; None for anything."""
+    """Return the values that one filter field accepts, or None for a wildcard."""
     several = written if isinstance(written, list | tuple) else [written]
     if not several or None in several:
         return None
@@ -372,6 +398,6 @@ def _alternatives(written: Any, size: int) -> Collection[bytes] | None:
 
 
 def _number(written: Any) -> int | None:
-    """The height that a filter names; None for words such as `latest`."""
+    """Parse a filter's block number. Return None for a tag such as `latest`."""
     is_number = isinstance(written, int) or (isinstance(written, str) and written[:2] == "0x")
     return quantity_from(written, "A block") if is_number else None

@@ -43,7 +43,7 @@ def test_it_makes_a_folder_that_the_books_can_read(made):
 @pytest.mark.parametrize(
     ("option", "file", "why"),
     [
-        ("network", "genesis.json", "not a network file"),
+        ("network", "genesis.json", "not a valid network file"),
         ("token_file", "tokens/issuer.key", "cannot be verified"),
         ("jwks", "tokens/regulator.jwt", "public keys"),
         ("jwks", "tokens/none.json", "no such file"),

@@ -143,7 +143,7 @@ async def test_returned_funds_of_a_hold_are_not_an_incoming_payment(
     assert not await buyer.end_of(expiring.reference)
     returned = (await buyer.history(limit=1, receipts=receipts))[0]
     assert (returned.moved, returned.received) == (Decimal("202.00"), False)
-    with pytest.raises(NotSent, match="only a payment that came in"):
+    with pytest.raises(NotSent, match="only a payment that this account received"):
         await buyer.refund(returned)
     network.fund(buyer.account, "7.00")
     async with buyer.incoming(after=start, receipts=receipts) as payments:

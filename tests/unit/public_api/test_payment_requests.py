@@ -118,7 +118,7 @@ async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: Runn
             await till.shop.refund(payment, "6.00", name="line-1")
 
         async with network.wallet("bank-b") as colleague:
-            with pytest.raises(NotSent, match="pass the text of the request"):
+            with pytest.raises(NotSent, match="requires the text of the payment request"):
                 await colleague.refund(payment, "4.00", name="line-2")
             both = await asyncio.gather(
                 till.shop.refund(payment, "4.00", name="line-2"),
@@ -161,7 +161,9 @@ async def test_a_part_that_was_given_back_does_not_pass_for_the_whole(
         await till.customer.pay_request(str(till.shop.request("3.00", "USD", "order-1006")))
         payment = await till.next()
         assert await till.shop.refund(payment, "1.00")
-        with pytest.raises(NotSent, match=r"1\.00 USD were refunded without a name") as refused:
+        with pytest.raises(
+            NotSent, match=r"1\.00 USD was already refunded without a name"
+        ) as refused:
             await till.shop.refund(payment)
         assert "name=" in refused.value.hint
         rest = await till.shop.refund(payment, name="rest")

@@ -123,11 +123,14 @@ async def test_an_app_s_file_names_everything_beside_it(issuer: FakeIssuer, tmp_
     ("text", "why"),
     [
         ('issuer = "https://a"', "client is missing"),
-        ('issuer = "https://a"\nclient = "b"', "wants secret, or certificate and key"),
-        ('issuer = "https://a"\nclient = "b"\ncertificate = "c"\nsecret = "d"', "wants secret, or"),
-        ('issuer = "https://a"\nclient = 7', "client is no setting of an app, or not text"),
-        ('password = "x"', "password is no setting"),
-        ("eyJhbGciOi", "is not TOML"),
+        ('issuer = "https://a"\nclient = "b"', "set either secret, or both certificate and key"),
+        (
+            'issuer = "https://a"\nclient = "b"\ncertificate = "c"\nsecret = "d"',
+            "set either secret",
+        ),
+        ('issuer = "https://a"\nclient = 7', "client is not a known setting, or its value"),
+        ('password = "x"', "password is not a known setting"),
+        ("eyJhbGciOi", "is not valid TOML"),
     ],
 )
 def test_a_file_with_a_fault_says_which(tmp_path: Path, text: str, why: str) -> None:

@@ -118,7 +118,7 @@ async def test_a_stranger_behind_the_address_hears_nothing(world: World) -> None
     async with balanced(world, settling, settling, first=(1,) * 200, strangers=1) as wallet:
         with pytest.raises(Unreachable) as caught:
             await wallet.pay(world.creditor, "4.00", "USD")
-    assert "another key" in caught.value.sentence
+    assert "does not match the one pinned" in caught.value.message
     assert not world.nodes[1].tokens
 
 

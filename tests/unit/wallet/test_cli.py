@@ -87,7 +87,7 @@ def test_no_key_no_network_no_password(desk: Desk, tmp_path: Path) -> None:
     (desk.folder / "wallets" / "bank-a.password").write_text("wrong", "utf-8")
     done = desk.run("pay", desk.creditor, "1", "USD")
     assert done.exit_code == 2
-    assert "wrong password" in done.stderr
+    assert "password is wrong" in done.stderr
 
 
 def test_a_file_with_a_bad_line_sends_nothing_and_names_line_and_column(desk: Desk) -> None:
@@ -231,7 +231,7 @@ def test_receipts_are_shown_kept_and_verified_offline(desk: Desk) -> None:
 def test_a_payment_that_no_node_knows_may_still_be_ordered(desk: Desk) -> None:
     """The exit code must not be that of a refusal: a script would pay again under another id."""
     done = desk.run("receipt", "show", desk.network.accounts[1].hex(), "INV-1")
-    assert (done.exit_code, "same id only" in done.stderr) == (3, True)
+    assert (done.exit_code, "only with the same id" in done.stderr) == (3, True)
 
 
 def test_an_absence_is_fetched_kept_and_verified_offline(desk: Desk) -> None:
@@ -430,7 +430,7 @@ def test_status_fits_a_terminal_of_80_columns_and_says_what_is_wrong_below(
     done = CliRunner().invoke(command(), ["status"], env=env)
     lines = done.stdout.splitlines()
     assert [line.split()[:2] for line in lines[2:4]] == [["node-0", "ready"], ["regulator", "down"]]
-    assert "regulator: the node presented another key than the one that network.json names" in lines
+    assert "regulator: the server's TLS key does not match the one pinned in network.json" in lines
     assert len(lines) == 5
 
 
@@ -444,7 +444,7 @@ def test_a_silent_token_issuer_does_not_make_nodes_look_dead(desk: Desk, tmp_pat
         done = desk.run("status", "--token-file", str(app))
     assert done.exit_code == 5
     assert "node-0     not asked" in done.stdout
-    assert f"node-0: was not asked, {address}" in done.stdout
+    assert f"node-0: was not contacted, {address}" in done.stdout
 
 
 def test_balances_are_shown(desk: Desk) -> None:

@@ -384,7 +384,7 @@ async def test_a_node_with_another_key_gets_neither_token_nor_transaction(world:
     pinned = msgspec.structs.replace(entry, tls_key_hash=bytes(32).hex())
     file = msgspec.structs.replace(wallet.network, endpoints=(pinned,))
     suspicious = Wallet(file, world.network.signers[1], token="t0ken", patience=HASTE)
-    with pytest.raises(Unreachable, match="another key"):
+    with pytest.raises(Unreachable, match="does not match the one pinned"):
         await suspicious.pay(world.creditor, "4.00", "USD")
     await suspicious.close()
     assert world.nodes[0].tokens == []
@@ -521,7 +521,7 @@ async def test_balances_are_proven(world: World) -> None:
         return answer
 
     world.ledger.account = richer  # type: ignore[method-assign]
-    with pytest.raises(Untrusted, match="does not verify"):
+    with pytest.raises(Untrusted, match="failed verification"):
         await wallet.balance()
 
 
@@ -682,7 +682,7 @@ async def test_what_has_settled_is_never_said_to_be_untaken(world: World) -> Non
     (end,) = await wallet.submit_many([signed], timeout_s=0.2)
     assert isinstance(end, Settled)
     other = wallet.sign(decode_unsigned(wallet, world, 2))
-    with pytest.raises(NotTaken, match="This request was not taken") as caught:
+    with pytest.raises(NotTaken, match="This request was not accepted") as caught:
         await wallet.send(other, timeout_s=0.2)
     assert "Nothing was accepted" not in str(caught.value)
 
@@ -737,7 +737,7 @@ async def test_a_closed_wallet_pays_nobody_and_asks_nobody(world: World) -> None
         wallet.status(),
         wallet.resolve(signed.reference),
     ):
-        with pytest.raises(Closed, match="this wallet is closed: nothing was sent"):
+        with pytest.raises(Closed, match="the wallet is closed; nothing was sent"):
             await call
     assert world.asked == []
     assert all(endpoint.session is None for endpoint in wallet.endpoints.all)

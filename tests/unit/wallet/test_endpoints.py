@@ -253,7 +253,7 @@ async def test_waiting_for_a_connection_of_our_own_is_no_fault_of_the_node(
 
     under_way = [asyncio.create_task(call(30.0)) for _ in range(5)]
     await asyncio.sleep(0)
-    with pytest.raises(Silent, match="all in use") as caught:
+    with pytest.raises(Silent, match="to the node are in use") as caught:
         await call(0.01)
     assert (caught.value.sent, caught.value.asked) == (False, False)
     nodes.silent(first, caught.value)

@@ -105,7 +105,9 @@ async def test_paying_again_under_its_id_does_not_read_as_a_no(world: World) -> 
     wallet = await world.start(queueing, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="accepted")
     world.nodes[0].manner = rejecting(RejectReason.ID_TAKEN)
-    with pytest.raises(OutcomeUnknown, match="Paid before under this id: as of height 1"):
+    with pytest.raises(
+        OutcomeUnknown, match="An earlier payment with this id is not final: as of height 1"
+    ):
         await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", valid_for_s=700)
 
 
@@ -116,7 +118,7 @@ async def test_a_receipt_whose_finality_does_not_fit_its_status_says_nothing(wor
     (receipt,) = world.ledger.receipts.values()
     assert isinstance(outcome_of(receipt), Interim)
     for said in ({"final": True}, {"status": 1}, {"status": 2}, {"status": 3}, {"reason": 0}):
-        with pytest.raises(Untrusted, match="not known"):
+        with pytest.raises(Untrusted, match="does not support"):
             outcome_of(replace(receipt, outcome=replace(receipt.outcome, **said)))
 
 
@@ -126,6 +128,6 @@ async def test_who_waits_for_the_end_is_told_that_its_id_was_used_again(world: W
     newer = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1")
     assert isinstance(newer, Settled)
     older = dataclasses.replace(newer.reference, digest=TxDigest(bytes([7]) * 32))
-    with pytest.raises(OutcomeUnknown, match="used again"):
+    with pytest.raises(OutcomeUnknown, match="reused"):
         await wallet.end_of(older)
     assert await wallet.end_of(newer.reference) == newer

@@ -132,7 +132,7 @@ def test_what_is_no_private_key_is_not_kept(secret: bytes) -> None:
 
 def test_a_password_has_a_bound(document: dict[str, Any]) -> None:
     keystore.encrypt(SECRET, "x" * keystore.PASSWORD_BYTES_MAX, fast=True)
-    with pytest.raises(BadKeystore, match="at most"):
+    with pytest.raises(BadKeystore, match="must not exceed"):
         keystore.encrypt(SECRET, "x" * (keystore.PASSWORD_BYTES_MAX + 1), fast=True)
 
 
@@ -226,7 +226,7 @@ def test_forms_of_a_password_cost_no_more_than_one_keystore_may() -> None:
 
 @pytest.mark.parametrize("password", [b"pass", None, 5])
 def test_a_password_of_another_type_is_named(document: dict[str, Any], password: Any) -> None:
-    with pytest.raises(BadKeystore, match="A password is text, not"):
+    with pytest.raises(BadKeystore, match="The password must be a string, not"):
         keystore.decrypt(document, password)
 
 

@@ -114,9 +114,9 @@ def test_a_customer_of_a_bank_asks_with_its_badge_and_not_without() -> None:
         shop.request("12.50", "USD", "order-1001")
     badge = wallet_of(BANK_B).sign_badge(SHOP, "Corner Shop", until=timedelta(days=10))
     assert shop.request("1.00", "USD", "x", badge=badge).until_s == badge.until_s
-    with pytest.raises(NotSent, match="ends before that"):
+    with pytest.raises(NotSent, match="expires before the request"):
         shop.request("1.00", "USD", "x", badge=badge, until=timedelta(days=11))
-    with pytest.raises(NotSent, match="another account's"):
+    with pytest.raises(NotSent, match="belongs to another account"):
         wallet_of(BANK_B).request("1.00", "USD", "x", badge=badge)
     with pytest.raises(BadFile, match="only a bank"):
         shop.sign_badge(SHOP, "Somebody")

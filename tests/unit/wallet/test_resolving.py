@@ -131,7 +131,7 @@ async def test_payments_of_many_windows_that_an_outage_closed_at_once_all_end(wo
 async def test_another_transaction_than_the_one_asked_for_is_refused_here(world: World) -> None:
     wallet = await world.start(settling)
     lost = signed(wallet, world)
-    with pytest.raises(NotTaken, match="another"):
+    with pytest.raises(NotTaken, match="does not match the given"):
         await wallet.resolve(lost.reference.account, "INV-8", transaction=lost)
-    with pytest.raises(NotTaken, match="another"):
+    with pytest.raises(NotTaken, match="does not match the given"):
         await wallet.resolve(lost.reference.account, "INV-7", bytes(32), transaction=lost)

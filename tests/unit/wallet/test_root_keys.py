@@ -80,7 +80,7 @@ async def test_on_nodes_of_the_last_release_genesis_counts(world: World, said: l
 async def test_one_member_that_knows_other_keys_stops_payments_by_either(world: World) -> None:
     payer = await payer_of(world, None, None, None, NEW)
     for signer in (OLD, NEW):
-        with pytest.raises(Unreachable, match="which keys bank-b has today"):
+        with pytest.raises(Unreachable, match="the current keys of bank-b"):
             await payer.pay_request(signed_by(signer, world), timeout_s=0)
     assert not world.asked
 

@@ -59,7 +59,7 @@ def test_a_rejected_payment_names_the_rule_also_where_no_findings_are_shown() ->
 def test_findings_that_the_receipt_does_not_commit_to_are_not_believed() -> None:
     bundle, item, signed = bundled(0)
     false = replace(item, findings=bundled(1)[1].findings)
-    with pytest.raises(Untrusted, match="findings that the receipt does not commit to"):
+    with pytest.raises(Untrusted, match="findings that do not match the receipt's hash"):
         Checker(raised().genesis).bundle_item("node", bundle, false, signed)
 
 
@@ -74,5 +74,5 @@ def test_an_end_in_a_later_block_is_believed_without_the_bytes_in_that_block() -
     bundle = checker.bundle("node", raw)
     (item,) = bundle.items
     assert isinstance(checker.bundle_item("node", bundle, item, signed), Settled)
-    with pytest.raises(Untrusted, match="do not lead to the block's roots"):
+    with pytest.raises(Untrusted, match="do not match the block's roots"):
         checker.bundle_item("node", bundle, replace(item, transaction_path=(bytes(32),)), signed)

@@ -67,7 +67,7 @@ def test_the_secret_is_not_shown() -> None:
 
 
 def test_a_signer_does_not_leave_the_process_by_accident() -> None:
-    with pytest.raises(TypeError, match="secret"):
+    with pytest.raises(TypeError, match="cannot be pickled"):
         copy.copy(SIGNER)
     assert not hasattr(SIGNER, "__dict__")
 

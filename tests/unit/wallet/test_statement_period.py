@@ -16,14 +16,14 @@ HAWAII = "Pacific/Honolulu"
 def test_a_whole_day_is_covered_where_it_begins_and_ends_within_the_statement() -> None:
     check_period(statement(), "2026-01-05", HAWAII, 0)
     begins_late = replace(statement(), records=statement().records[1:])
-    with pytest.raises(Untrusted, match=r"2026-01-05 15:.* which is not all of 2026-01-05"):
+    with pytest.raises(Untrusted, match=r"2026-01-05 15:.* which does not cover all of 2026-01-05"):
         check_period(begins_late, "2026-01-05", "UTC", 0)
     for period, zone in (
         ("2026-01-06", HAWAII),
         ("2026-01", HAWAII),
         ("2026", "UTC"),
     ):
-        with pytest.raises(Untrusted, match=f"2026-01-0.* which is not all of {period}"):
+        with pytest.raises(Untrusted, match=f"2026-01-0.* which does not cover all of {period}"):
             check_period(statement(), period, zone, 0)
 
 

@@ -216,7 +216,7 @@ def test_a_file_of_another_kind_is_told_with_where_the_right_one_comes_from(
     genesis = str(desk.folder / "genesis.json")
     done = desk.run(group, "verify", str(desk.folder / "network.json"), "--genesis", genesis)
     assert done.exit_code == 1
-    assert "goes on with other nodes" not in done.stderr
+    assert "continues with other nodes" not in done.stderr
 
 
 def test_a_new_key_goes_where_a_link_leads_and_into_a_pipe(desk: Desk) -> None:

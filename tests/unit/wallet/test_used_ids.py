@@ -62,7 +62,7 @@ async def test_another_payment_under_an_old_id_is_refused_and_not_sent(world: Wo
     wallet = await world.start(*[settling] * 4, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     world.now_ms += LATER_MS
-    with pytest.raises(NotSent, match="used for another payment, and nothing was sent") as refusal:
+    with pytest.raises(NotSent, match="used for another payment, so nothing was sent") as refusal:
         await wallet.pay(world.creditor, "5.00", "USD", id="refund-7")
     assert (refusal.value.reason, len(world.asked)) == (RejectReason.ID_TAKEN, 1)
 
@@ -124,7 +124,7 @@ async def test_while_those_who_remember_are_silent_nothing_is_sent(world: World)
     for node in world.nodes[:4]:
         node.pruned = True
     await books.stop()
-    with pytest.raises(Unreachable, match="Nothing was sent: nobody can say now whether this id"):
+    with pytest.raises(Unreachable, match="Nothing was sent: could not check whether this id"):
         await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     assert len(world.asked) == 1
 
@@ -161,7 +161,7 @@ async def test_books_that_deny_what_members_remember_get_nothing_paid_again(worl
     books.lags = True
     world.now_ms += LATER_MS
     for _ in range(2):
-        with pytest.raises(Archived, match="says that this id was used"):
+        with pytest.raises(Archived, match="reports that this id was used"):
             await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     assert len(world.asked) == 1
 
@@ -222,6 +222,6 @@ async def test_a_member_that_still_knows_the_block_is_believed_to_know(world: Wo
     wallet = await world.start(*[settling] * 4, patience=CALM)
     for node in world.nodes:
         node.pruned, node.pruned_at = True, 7
-    with pytest.raises(Archived, match="says that this id was used"):
+    with pytest.raises(Archived, match="reports that this id was used"):
         await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     assert not world.asked

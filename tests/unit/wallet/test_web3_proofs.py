@@ -57,5 +57,5 @@ async def test_while_nodes_are_away_only_a_proven_payment_is_told(world: World) 
 async def test_a_payment_that_waits_is_not_told_as_failed(world: World) -> None:
     wallet = await world.start(queueing, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
-    with pytest.raises(Untrusted, match="still waits"):
+    with pytest.raises(Untrusted, match="held payment as final"):
         await receipt_told(world, wallet, proves=True)

@@ -62,5 +62,5 @@ async def test_a_malformed_event_of_a_known_kind_is_still_refused() -> None:
 
 
 async def test_a_query_for_its_receipt_names_the_cause() -> None:
-    with pytest.raises(RpcError, match="later release"):
+    with pytest.raises(RpcError, match="newer release"):
         await reads(log_at(LATER_PLACE)).receipt(["0x" + "00" * 32])

@@ -141,7 +141,7 @@ async def test_nothing_is_said_to_another_key_and_no_redirect_is_followed(
         monkeypatch.setattr(cedar.taking, "handle", elsewhere)
         await alder.cards.know(birch.renew_card(2, url=cedar.url))
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
-        assert ("another key" in end.sentence, heard) == (True, [])
+        assert ("does not match the one pinned" in end.sentence, heard) == (True, [])
         monkeypatch.setattr(birch.taking, "handle", elsewhere)
         await alder.cards.know(birch.renew_card(3))
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
